@@ -78,7 +78,7 @@ pub const TABLE: &[(Features, [Support; 7])] = &[
     (Faults(&[CertificateExpiry]),                                               [NO,  NO,  YES, YES, OUT, OUT, NO ]),
     (Faults(&[LeaderChange, LostReply, WatchCut, WatchCompact]),                 [NO,  NO,  NO,  YES, YES, YES, NO ]),
     (Faults(&[WithheldKeepalives, StaleMember, FastForward]),                    [NO,  NO,  NO,  YES, YES, YES, NO ]),
-    (Faults(&[ProgramPause, ProgramCrash]),                                      [NO,  NO,  NO,  YES, OUT, YES, NO ]),
+    (Faults(&[ProgramPause, ProgramCrash]),                                      [NO,  NO,  NO,  YES, YES, YES, NO ]),
     (Faults(&[LostRequest, LeaseExpiry]),                                        [NO,  NO,  NO,  YES, YES, YES, NO ]),
     (WaitingFaults,                                                              [YES, YES, NO,  NO,  OUT, OUT, OUT]),
 
@@ -86,7 +86,7 @@ pub const TABLE: &[(Features, [Support; 7])] = &[
     (Settings(&["[server]"]),                                                    [NO,  NO,  YES, NO,  NO,  NO,  NO ]),
     (Settings(&["[program]"]),                                                   [NO,  NO,  NO,  YES, YES, YES, NO ]),
     (Settings(&["swarm"]),                                                       [YES, YES, YES, NO,  YES, YES, YES]),
-    (Settings(&["steps"]),                                                       [YES, YES, YES, NO,  NO,  NO,  YES]),
+    (Settings(&["steps"]),                                                       [YES, YES, YES, YES, YES, YES, YES]),
     (Settings(&["drills"]),                                                      [YES, YES, YES, NO,  OUT, OUT, OUT]),
     (Settings(&["phases.minority_left_behind_permille"]),                        [YES, YES, NO,  NO,  OUT, OUT, OUT]),
     (Settings(&["phases.short_runs_permille"]),                                  [YES, YES, NO,  NO,  IGN, IGN, IGN]),

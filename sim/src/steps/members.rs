@@ -198,7 +198,7 @@ impl Interpreter {
     }
 
     /// Returns the latest end of an active fault that has a duration.
-    pub(super) fn last_fault_end(&self, stage: &dyn Stage) -> Option<Nanos> {
+    pub fn last_fault_end(&self, stage: &dyn Stage) -> Option<Nanos> {
         let is_timed =
             |it: &&Strike| matches!(&self.task_of(it).command, Command::Fault(spec) if spec.duration_ms.is_some());
         self.own_strikes(stage).iter().filter(is_timed).map(|strike| strike.fault.end).max()

@@ -8,8 +8,8 @@ mod result;
 use std::collections::BTreeMap;
 
 use detcd_core::NodeConfig;
-use detcd_core::api::{Request, Response};
-use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use detcd_core::api::{Request, Response, Status};
+use detcd_core::proto::etcdserverpb::WatchResponse;
 
 use self::requests::Batch;
 use self::result::Outcome;
@@ -20,6 +20,7 @@ use crate::impact::StepResult;
 use crate::machine::{MachineId, PerMachine};
 use crate::plan::{Plan, Script};
 use crate::scenario::steps::{Command, Condition, Variables};
+pub use crate::scenario::steps::{Disruption, Watch};
 use crate::scenario::{FaultSpec, Step, spell_duration};
 
 /// The checker that a failed step violates.
@@ -48,6 +49,22 @@ pub struct Call {
     pub request: Request,
     /// Whether it only tests a condition or fills the store, and so has no part in the impact.
     pub is_probe: bool,
+}
+
+/// Returns the response by which etcd's client library reports that a stream has ended with "no leader".
+pub fn no_leader() -> WatchResponse {
+    WatchResponse { canceled: true, cancel_reason: Status::NoLeader.message().into(), ..WatchResponse::default() }
+}
+
+/// How far a step has come once it has begun.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// When it began.
+    pub began_at: Nanos,
+    /// When it ended, if it has.
+    pub ended_at: Option<Nanos>,
+    /// What it does to other clients.
+    pub disruption: Option<Disruption>,
 }
 
 /// What a step has received.
@@ -85,7 +102,7 @@ pub trait Stage {
     /// Sends a request. Its reply must be passed to [`Interpreter::receive`].
     fn send(&mut self, call: Call);
     /// Watches `machine` for the rest of the run, and passes on the responses likewise.
-    fn watch(&mut self, step: usize, machine: MachineId, request: WatchCreateRequest);
+    fn watch(&mut self, step: usize, machine: MachineId, watch: Watch);
     /// Starts a fault, and returns its targets. The error says why it has had no effect on them.
     fn inject(&mut self, spec: &FaultSpec, fault: Episode) -> Result<Vec<MachineId>, String>;
     /// Ends the strike with this number.
@@ -127,7 +144,7 @@ struct Task {
     /// When it fails unless it has ended, and why.
     deadline: Nanos,
     obstacle: String,
-    has_ended: bool,
+    ended_at: Option<Nanos>,
 }
 
 /// The state of the steps of one run.
@@ -167,6 +184,22 @@ impl Interpreter {
         })
     }
 
+    /// Makes the steps and the end of the fault phase later by `delay`. Call it before the first poll.
+    pub fn postpone(&mut self, delay: Nanos) {
+        self.script.begins_at += delay;
+        self.heal_at += delay;
+        self.idle_since = Some(self.script.begins_at);
+    }
+
+    /// Returns the progress of each step that has begun.
+    pub fn progress(&self) -> impl Iterator<Item = Progress> {
+        self.tasks.iter().map(|task| Progress {
+            began_at: task.began_at,
+            ended_at: task.ended_at,
+            disruption: Disruption::of(&task.command),
+        })
+    }
+
     /// Does all that is due at `now`.
     pub fn poll(&mut self, now: Nanos, stage: &mut dyn Stage) -> Next {
         self.ids.extend(stage.members().iter().map(|member| (member.machine, member.id)));
@@ -177,7 +210,7 @@ impl Interpreter {
             }
             index += 1;
         }
-        let is_open = |index: &usize| self.tasks.get(*index).is_none_or(|task| !task.has_ended);
+        let is_open = |index: &usize| self.tasks.get(*index).is_none_or(|task| !task.has_ended());
         let mut open = (0..self.script.steps.len()).filter(is_open);
         if now >= self.heal_at {
             let is_awaited = |step: &Step| !step.background || expectation(step).is_some();
@@ -206,7 +239,10 @@ impl Interpreter {
     /// Returns when the next step begins, unless there is none or it waits for its predecessor.
     fn next_start(&mut self, now: Nanos) -> Option<Nanos> {
         let step = self.script.steps.get(self.tasks.len())?;
-        if self.tasks.last().is_some_and(|task| !task.has_ended && !self.script.steps[self.tasks.len() - 1].background)
+        if self
+            .tasks
+            .last()
+            .is_some_and(|task| !task.has_ended() && !self.script.steps[self.tasks.len() - 1].background)
         {
             return None;
         }
@@ -217,7 +253,7 @@ impl Interpreter {
     fn next_wakeup(&mut self, now: Nanos) -> Nanos {
         let start = self.next_start(now);
         let attempts = self.tasks.iter().filter(|task| task.batch.is_none()).map(|task| task.due_at);
-        let deadlines = self.tasks.iter().filter(|task| !task.has_ended).map(|task| task.deadline);
+        let deadlines = self.tasks.iter().filter(|task| !task.has_ended()).map(|task| task.deadline);
         attempts.chain(deadlines).chain(start).fold(self.heal_at, Nanos::min)
     }
 
@@ -235,7 +271,7 @@ impl Interpreter {
             outcome: None,
             deadline: Nanos::MAX,
             obstacle: String::new(),
-            has_ended: false,
+            ended_at: None,
         });
         self.idle_since = None;
         self.name_lease(self.tasks.len() - 1);
@@ -248,7 +284,7 @@ impl Interpreter {
             self.begin(now)?;
         }
         let task = &self.tasks[index];
-        if !task.has_ended && now >= task.deadline {
+        if !task.has_ended() && now >= task.deadline {
             return Err(format!("after {}, {}", spell_duration(self.script.steps[index].timeout_us()), task.obstacle));
         } else if task.batch.is_none() && task.due_at > now {
             return Ok(());
@@ -277,7 +313,7 @@ impl Interpreter {
         };
         let text = result::reported(&outcome);
         if let Some(expected) = expectation(step)
-            && !task.has_ended
+            && !task.has_ended()
             && !result::matches(&result::substitute(expected, &self.variables), &outcome)
         {
             let only_listens = matches!(task.command, Command::Watch(_) | Command::Until(Condition::Step(_)));
@@ -288,12 +324,12 @@ impl Interpreter {
             return if may_change { Ok(()) } else { Err(task.obstacle.clone()) };
         }
         task.due_at = requests::next_keepalive(&task.command, &outcome, now);
-        if !task.has_ended {
+        if !task.has_ended() {
             let is_unexpected_error = outcome.is_err() && step.expect.is_none() && !step.background;
             stage.report(StepResult { is_unexpected_error, ..task.result(step, now, text) });
         }
         task.outcome = Some(outcome);
-        task.has_ended = true;
+        task.ended_at.get_or_insert(now);
         Ok(())
     }
 
@@ -312,12 +348,12 @@ impl Interpreter {
                 let keepalive = &mut self.tasks[other];
                 keepalive.due_at = Nanos::MAX;
                 keepalive.batch = None;
-                keepalive.has_ended = true;
+                keepalive.ended_at.get_or_insert(now);
             }
             Command::Fault(spec) => return self.inject(index, *spec, now, stage),
             Command::Heal(place) => self.heal(place.as_ref(), stage)?,
             Command::Start(place, knobs) => return self.start(index, &place, &knobs, stage),
-            Command::Watch(request) => return self.watch(index, request, stage),
+            Command::Watch(watch) => return self.watch(index, watch, stage),
             Command::Until(Condition::Step(name)) => return Ok(self.result_of(self.index_of(&name), stage)),
             Command::Until(condition) => return self.check(index, &condition, stage),
             request => return self.begin_requests(index, request, stage),
@@ -332,7 +368,7 @@ impl Interpreter {
     fn result_of(&self, index: usize, stage: &dyn Stage) -> Attempt {
         let is_active = stage.strikes().iter().any(|strike| strike.fault.id == Script::fault_id(index));
         match &self.tasks[index].outcome {
-            Some(outcome) if !is_active && self.tasks[index].has_ended => Attempt::Ended(outcome.clone()),
+            Some(outcome) if !is_active && self.tasks[index].has_ended() => Attempt::Ended(outcome.clone()),
             _ => Attempt::Blocked("it has not ended".into()),
         }
     }
@@ -347,6 +383,10 @@ enum Attempt {
 }
 
 impl Task {
+    fn has_ended(&self) -> bool {
+        self.ended_at.is_some()
+    }
+
     fn result(&self, step: &Step, now: Nanos, text: String) -> StepResult {
         StepResult {
             line: step.line.unwrap_or(0),

@@ -6,7 +6,7 @@ use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 
 use super::result::{self, Outcome};
-use super::{Attempt, Call, Input, Interpreter, RETRY_NS, Stage};
+use super::{Attempt, Call, Input, Interpreter, RETRY_NS, Stage, Watch};
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::scenario::steps::{Command, FILL_WINDOW};
@@ -64,16 +64,11 @@ impl Interpreter {
         }
     }
 
-    pub(super) fn watch(
-        &mut self,
-        index: usize,
-        request: pb::WatchCreateRequest,
-        stage: &mut dyn Stage,
-    ) -> Result<Attempt, String> {
+    pub(super) fn watch(&mut self, index: usize, watch: Watch, stage: &mut dyn Stage) -> Result<Attempt, String> {
         if self.tasks[index].machines.is_empty() {
             let machine = self.endpoint(index, stage)?;
             self.tasks[index].machines = vec![machine];
-            stage.watch(index, machine, request);
+            stage.watch(index, machine, watch);
         }
         Ok(self.tasks[index]
             .outcome

@@ -4,7 +4,7 @@ use detcd_core::api::{Response, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, response_op::Response as OpResponse};
 use detcd_core::proto::mvccpb::{self, event::EventType};
 
-use super::{Reply, TIMEOUT, UNREACHABLE};
+use super::{Reply, TIMEOUT, UNREACHABLE, no_leader};
 use crate::scenario::parse_bytes;
 use crate::scenario::steps::Variables;
 
@@ -91,6 +91,9 @@ pub(super) fn of_reply(reply: &Reply, name: impl Fn(u64) -> String) -> Outcome {
 
 /// Adds a response to what a watch has received.
 pub(super) fn add_watched(outcome: &mut Option<Outcome>, response: &pb::WatchResponse) {
+    if outcome.is_none() && *response == no_leader() {
+        *outcome = Some(Err(format!("canceled: {}", response.cancel_reason)));
+    }
     let Ok(text) = outcome.get_or_insert(Ok("created".into())) else { return };
     for (event, kv) in response.events.iter().filter_map(|event| Some((event, event.kv.as_ref()?))) {
         *text += &match event.r#type() {

@@ -61,6 +61,9 @@ pub(super) enum StreamIn {
     Close(StreamId, u32),
 }
 
+/// How often a stream that requires a leader looks for one.
+pub(super) const LEADER_CHECK_NS: u64 = 20_000_000;
+
 /// A timer of a watch client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WatchTimer {
@@ -74,6 +77,8 @@ pub(super) enum WatchTimer {
     Another,
     /// Sends a progress request.
     AskProgress,
+    /// Checks that the member of a stream that requires a leader has one.
+    CheckLeader,
     /// Ends the session.
     Enough,
 }

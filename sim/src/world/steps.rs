@@ -1,7 +1,6 @@
 //! Runs the steps of a scenario at the core level.
 
 use detcd_core::NodeConfig;
-use detcd_core::proto::etcdserverpb::WatchCreateRequest;
 
 use super::World;
 use super::cluster::membership::MachineState;
@@ -10,7 +9,7 @@ use crate::faults::{Action, Episode, Strike};
 use crate::impact::StepResult;
 use crate::machine::MachineId;
 use crate::scenario::{FaultSpec, KnobSpec};
-use crate::steps::{Call, Input, Listed, Next, Stage};
+use crate::steps::{Call, Input, Listed, Next, Stage, Watch};
 
 impl World<'_> {
     /// Passes an input to the steps, if there is one, and does what is due.
@@ -70,8 +69,8 @@ impl Stage for World<'_> {
         self.client_side().begin_step_call(call);
     }
 
-    fn watch(&mut self, step: usize, machine: MachineId, request: WatchCreateRequest) {
-        self.client_side().open_step_session(step, machine, request);
+    fn watch(&mut self, step: usize, machine: MachineId, watch: Watch) {
+        self.client_side().open_step_session(step, machine, watch);
     }
 
     fn inject(&mut self, spec: &FaultSpec, fault: Episode) -> Result<Vec<MachineId>, String> {

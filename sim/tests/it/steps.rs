@@ -158,3 +158,13 @@ fn a_crash_just_before_the_end_of_the_load_leaves_a_bound_on_outages_untested() 
         assert_eq!(untested.is_empty(), is_tested, "{at}: {untested:?}");
     }
 }
+
+#[test]
+fn a_watch_that_requires_a_leader_ends_without_one() {
+    let text = include_str!("../../../scenarios/tests/require-leader.toml");
+    let scenario = detcd_sim::Scenario::parse("", text).expect("valid");
+    for seed in 0..3 {
+        let report = detcd_sim::run(&scenario, seed, &Default::default());
+        assert_eq!((report.verdict.violation(), report.impact.steps.len()), (None, scenario.steps.len()));
+    }
+}

@@ -17,6 +17,7 @@ use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, PROBES};
 use detcd_sim::impact::Due;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{nth, permille};
+use detcd_sim::steps::{Watch, no_leader};
 use detcd_sim::workload::{self, OpKind, PlannedOp, Seen};
 use tokio::task::{JoinSet, spawn_local};
 use tokio::time::sleep;
@@ -70,6 +71,41 @@ impl Library for Connection {
 
     async fn receive(stream: &mut WatchStream) -> Option<WatchResponse> {
         stream.receive().await
+    }
+}
+
+/// A connection whose watches require a leader.
+struct RequiringLeader(Connection);
+
+impl Library for RequiringLeader {
+    /// The stream, unless it was refused for lack of a leader, and its connection.
+    type Stream = (Option<WatchStream>, Connection);
+
+    async fn connect(ports: &[u16], call_timeout: Duration) -> Option<RequiringLeader> {
+        Connection::connect(ports, call_timeout).await.map(RequiringLeader)
+    }
+
+    async fn send(&mut self, request: Request) -> Outcome {
+        self.0.send(request).await
+    }
+
+    async fn watch(&mut self, request: &WatchCreateRequest) -> Option<Self::Stream> {
+        match self.0.requiring_leader().watch(request.clone()).await {
+            Err(error) if error != Status::NoLeader.message() => None,
+            opened => Some((opened.ok(), self.0.clone())),
+        }
+    }
+
+    async fn receive((stream, connection): &mut Self::Stream) -> Option<WatchResponse> {
+        let Some(stream) = stream else { return Some(no_leader()) };
+        loop {
+            match stream.try_receive().await {
+                Ok(response) => return response,
+                Err(error) if error == Status::NoLeader.message() => return Some(no_leader()),
+                // Keep a silent stream while its member answers. During an election, etcd would refuse a new one.
+                Err(_) => _ = connection.call(Request::Status(Default::default())).await.ok()?,
+            }
+        }
     }
 }
 
@@ -214,13 +250,21 @@ impl PlannedClient {
 }
 
 /// Watches `machine` until the load ends, and passes each response to `report`.
-pub(crate) async fn watch_for_step(
-    world: Rc<World>,
+pub(crate) async fn watch_for_step(world: Rc<World>, machine: MachineId, watch: Watch, report: impl Fn(WatchResponse)) {
+    if watch.requires_leader {
+        watch_member::<RequiringLeader>(&world, machine, watch.request, report).await;
+    } else {
+        watch_member::<Connection>(&world, machine, watch.request, report).await;
+    }
+}
+
+async fn watch_member<L: Library>(
+    world: &World,
     machine: MachineId,
     request: WatchCreateRequest,
     report: impl Fn(WatchResponse),
 ) {
-    let route = Route::<Connection>::new(&world, world.plan.workload.clients);
+    let route = Route::<L>::new(world, world.plan.workload.clients);
     let route = Route { via: Some(machine), watch_ends_at: Some(Nanos::MAX), ..route };
     Client::new(route, 0).watch_reporting(request, || world.log.now() >= world.load_ends_at.get(), report).await;
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use detcd_core::NodeConfig;
 use detcd_core::api::{Request, Response};
-use detcd_core::proto::etcdserverpb::{Member, WatchCreateRequest};
+use detcd_core::proto::etcdserverpb::Member;
 use detcd_history::client::{StepCalls, StepDialer};
 use detcd_history::format::{outcome_of_error, supports};
 use detcd_history::recorder::TIMEOUT;
@@ -15,7 +15,7 @@ use detcd_sim::history::{OpId, Outcome, PROBES};
 use detcd_sim::impact::StepResult;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::{FaultSpec, KnobSpec};
-use detcd_sim::steps::{Call, Input, Interpreter, Listed, Next, Stage};
+use detcd_sim::steps::{Call, Input, Interpreter, Listed, Next, Stage, Watch};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -154,10 +154,10 @@ impl Stage for Processes<'_> {
         });
     }
 
-    fn watch(&mut self, step: usize, machine: MachineId, request: WatchCreateRequest) {
+    fn watch(&mut self, step: usize, machine: MachineId, watch: Watch) {
         let inputs = self.inputs.clone();
         let report = move |response| drop(inputs.send((step, Input::Watched(response))));
-        self.tasks.spawn_local(clients::watch_for_step(Rc::clone(self.world), machine, request, report));
+        self.tasks.spawn_local(clients::watch_for_step(Rc::clone(self.world), machine, watch, report));
     }
 
     fn inject(&mut self, spec: &FaultSpec, fault: Episode) -> Result<Vec<MachineId>, String> {

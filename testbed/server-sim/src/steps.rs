@@ -3,20 +3,21 @@
 use std::rc::Rc;
 
 use detcd_core::NodeConfig;
-use detcd_core::proto::etcdserverpb::{Member, WatchCreateRequest};
+use detcd_core::proto::etcdserverpb::Member;
 use detcd_history::client::StepCalls;
 use detcd_sim::faults::{Episode, Strike};
+use detcd_sim::history::Nanos;
 use detcd_sim::impact::StepResult;
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::scenario::FaultSpec;
-use detcd_sim::steps::{Call, Input, Interpreter, Listed, Next, Stage};
+use detcd_sim::steps::{Call, Input, Interpreter, Listed, Next, Stage, Watch};
 use tokio::sync::mpsc;
 
 use crate::clients::{Clients, Members, planned};
 use crate::event::Event;
 use crate::flags;
 use crate::host::executor::spawn;
-use crate::host::world::{World, machine_of, within};
+use crate::host::world::{StepsSoFar, World, machine_of, within};
 use crate::nemesis::Nemesis;
 
 struct Servers<'a> {
@@ -32,15 +33,42 @@ struct Servers<'a> {
 /// Runs the steps, if there are any, and returns when the fault phase is over.
 pub(crate) async fn run(clients: &Rc<Clients>, nemesis: &Rc<Nemesis>) {
     let world = clients.world();
-    let Some(mut steps) = Interpreter::of(&world.plan) else { return world.sleep_until(world.plan.heal_at).await };
+    match Interpreter::of(&world.plan) {
+        Some(steps) => interpret(steps, clients, nemesis).await,
+        None => world.sleep_until(world.plan.heal_at).await,
+    }
+}
+
+/// Runs `steps` beside a user's program, from the start of its fault phase until it heals the cluster.
+pub(crate) async fn run_beside_program(mut steps: Interpreter, operator: Rc<Clients>, nemesis: Rc<Nemesis>) {
+    let world = operator.world();
+    world.wait_until(Nanos::MAX, || nemesis.delay().is_some()).await;
+    steps.postpone(nemesis.delay().expect("the fault phase has begun"));
+    tokio::select! {
+        biased;
+        _ = world.wait_until(Nanos::MAX, || nemesis.is_healed()) => {}
+        () = interpret(steps, &operator, &nemesis) => {}
+    }
+    // The cluster is not healthy until the added members run.
+    world.amendments().unstarted.clear();
+}
+
+async fn interpret(mut steps: Interpreter, clients: &Rc<Clients>, nemesis: &Rc<Nemesis>) {
+    let world = clients.world();
     let (inputs, mut received) = mpsc::unbounded_channel();
     let calls = StepCalls::new(Members(Rc::clone(clients)), world.plan.workload.timeout_ns).into();
     let boots = PerMachine::new(world.plan.nodes.count(), |_| 0);
     let mut stage = Servers { world, clients, nemesis, calls, boots, inputs };
-    loop {
-        match steps.poll(world.now(), &mut stage) {
+    while !nemesis.is_healed() {
+        let next = steps.poll(world.now(), &mut stage);
+        if world.settings.is_for_program {
+            let has_timed_fault = steps.last_fault_end(&stage).is_some();
+            world.amendments().steps = StepsSoFar { begun: steps.progress().collect(), has_timed_fault };
+        }
+        match next {
             Next::WakeAt(at) => {
-                if let Some(Some((step, input))) = within(at - world.now(), received.recv()).await {
+                // Under `serve`, time passes during a poll.
+                if let Some(Some((step, input))) = within(at.saturating_sub(world.now()), received.recv()).await {
                     steps.receive(step, input);
                 }
             }
@@ -77,7 +105,8 @@ impl Stage for Servers<'_> {
     fn send(&mut self, call: Call) {
         // A power loss closes no connection, and a token may expire. `etcdctl` would meet neither.
         let boots = self.world.lock().machines[call.machine].boots;
-        if std::mem::replace(&mut self.boots[call.machine], boots) != boots || self.world.plan.users.is_some() {
+        let has_users = self.world.plan.users.is_some() || !self.world.settings.users.is_empty();
+        if std::mem::replace(&mut self.boots[call.machine], boots) != boots || has_users {
             self.calls.disconnect(call.machine);
         }
         let calls = Rc::clone(&self.calls);
@@ -85,10 +114,10 @@ impl Stage for Servers<'_> {
         self.clients.spawn_awaited(async move { drop(inputs.send((call.step, Input::Reply(calls.call(call).await)))) });
     }
 
-    fn watch(&mut self, step: usize, machine: MachineId, request: WatchCreateRequest) {
+    fn watch(&mut self, step: usize, machine: MachineId, watch: Watch) {
         let inputs = self.inputs.clone();
         let report = move |response| drop(inputs.send((step, Input::Watched(response))));
-        spawn(planned::watch_for_step(Rc::clone(self.clients), machine, request, report));
+        spawn(planned::watch_for_step(Rc::clone(self.clients), machine, watch, report));
     }
 
     fn inject(&mut self, spec: &FaultSpec, fault: Episode) -> Result<Vec<MachineId>, String> {

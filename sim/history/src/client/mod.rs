@@ -8,11 +8,14 @@ mod step_calls;
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
+
 use detcd_core::api::{Code, Request, Response};
 use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_core::proto::mvccpb::Event;
 use detcd_core::types::Revision;
 use detcd_sim::history::{ClientId, HistoryEvent, OpId, Outcome, WatcherId};
+use detcd_sim::steps::no_leader;
 
 #[doc(hidden)]
 pub use self::pool::{Dialer, Pool};
@@ -161,7 +164,8 @@ impl<T: Transport> Client<T> {
         self.follow(request, is_over, T::record).await;
     }
 
-    /// Like [`Client::watch`], but also passes each response to `report`.
+    /// Like [`Client::watch`], but also passes each response to `report`. It ends if the transport returns
+    /// [`no_leader`], which is not recorded, because no member has sent it.
     #[doc(hidden)]
     pub async fn watch_reporting(
         self,
@@ -169,13 +173,17 @@ impl<T: Transport> Client<T> {
         is_over: impl Fn() -> bool,
         report: impl Fn(WatchResponse),
     ) {
+        let has_lost_leader = Cell::new(false);
         let observe = |transport: &T, event: HistoryEvent| {
             if let HistoryEvent::WatchReceive { response, .. } = &event {
                 report(response.clone());
+                if *response == no_leader() {
+                    return has_lost_leader.set(true);
+                }
             }
             transport.record(event);
         };
-        self.follow(request, is_over, observe).await;
+        self.follow(request, || has_lost_leader.get() || is_over(), observe).await;
     }
 
     /// Like [`Client::watch`], but as a reference watcher: it records nothing, and passes each revision to `report`.

@@ -12,7 +12,7 @@ use prost::Message;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Streaming;
 use tonic::client::Grpc;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use super::Options;
@@ -42,7 +42,13 @@ pub struct WatchStream(Streaming<pb::WatchResponse>);
 impl WatchStream {
     /// Returns the next response, or `None` if the stream has ended or has been silent for [`TIMEOUT`].
     pub async fn receive(&mut self) -> Option<pb::WatchResponse> {
-        within(TIMEOUT, self.0.message()).await.ok()?
+        self.try_receive().await.ok()?
+    }
+
+    /// Like [`WatchStream::receive`], but returns the message of an error.
+    #[doc(hidden)]
+    pub async fn try_receive(&mut self) -> Result<Option<pb::WatchResponse>, String> {
+        within(TIMEOUT, self.0.message()).await
     }
 }
 
@@ -143,6 +149,14 @@ impl Connection {
     #[doc(hidden)]
     pub async fn send(&mut self, request: Request) -> Outcome {
         self.call(request).await.map_or_else(|message| outcome_of_error(&message), Outcome::Ok)
+    }
+
+    /// Returns a handle to this connection whose calls have etcd's `hasleader` metadata.
+    #[doc(hidden)]
+    pub fn requiring_leader(&self) -> Connection {
+        let mut connection = self.clone();
+        connection.metadata.insert("hasleader", MetadataValue::from_static("true"));
+        connection
     }
 
     /// Opens a stream with one watcher.

@@ -213,6 +213,25 @@ impl Scenario {
         (scenario, left_out.names)
     }
 
+    /// Removes the entries of `[[faults]]` that have one of these `kinds` or depend on such an entry. Returns their
+    /// names, as [`Scenario::for_program`] does.
+    #[doc(hidden)]
+    pub fn leave_out_faults(&mut self, kinds: &[crate::scenario::FaultKind]) -> BTreeSet<String> {
+        let mut left_out = BTreeSet::new();
+        let mut missing = Vec::new();
+        let faults = self.faults.get_or_insert_default();
+        faults.retain(|fault| {
+            let is_kept = !kinds.contains(&fault.kind) && missing_dependency(fault, &missing).is_none();
+            if !is_kept {
+                left_out.insert(format!("fault `{}`", fault.kind.name()));
+                missing.extend(fault.name.clone());
+            }
+            is_kept
+        });
+        faults.iter_mut().for_each(|fault| forget_names(fault, &missing));
+        left_out
+    }
+
     /// Removes a section or field that the table leaves out for programs.
     fn remove(&mut self, setting: &str) {
         match setting {

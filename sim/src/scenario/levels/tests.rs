@@ -113,8 +113,8 @@ fn a_fault_is_left_out_with_its_trigger_or_its_only_target_and_otherwise_stays()
 }
 
 #[test]
-fn only_a_rust_test_can_pause_its_programs() {
+fn a_program_can_be_paused_under_serve_and_in_a_rust_test() {
     let text = "program = {}\nfaults = [{ kind = 'program-pause', at_ms = [0], duration_ms = 1 }]";
-    assert_eq!(names(Level::Serve, text), ["fault `program-pause`"]);
+    assert!(names(Level::Serve, text).is_empty());
     assert!(names(Level::RustTest, text).is_empty());
 }

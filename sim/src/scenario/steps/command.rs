@@ -57,7 +57,7 @@ pub(crate) enum Command {
         value_bytes: u64,
         prefix: Bytes,
     },
-    Watch(pb::WatchCreateRequest),
+    Watch(Watch),
     /// Stops the keepalives of the step with this name.
     Cancel(String),
     Fault(Box<FaultSpec>),
@@ -68,6 +68,15 @@ pub(crate) enum Command {
         us: u64,
     },
     Until(Condition),
+}
+
+/// The watch of a step.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Watch {
+    /// Creates its watcher.
+    pub request: pb::WatchCreateRequest,
+    /// Whether its stream has etcd's `hasleader` metadata. It then ends for good if its member has no leader.
+    pub requires_leader: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -152,7 +161,10 @@ fn with_arguments(verb: &str, args: &mut Arguments<'_>) -> Result<Command, Strin
         "put" => Command::Send(Request::Put(keys::put(args)?)),
         "get" => Command::Send(Request::Range(keys::get(args)?)),
         "del" => Command::Send(Request::DeleteRange(keys::delete(args)?)),
-        "watch" => Command::Watch(keys::watch(args)?),
+        "watch" => {
+            let requires_leader = args.switch("--require-leader");
+            Command::Watch(Watch { request: keys::watch(args)?, requires_leader })
+        }
         "compact" | "compaction" => Command::Send(Request::Compact(pb::CompactionRequest {
             physical: args.switch("--physical"),
             revision: args.required_number("revision, such as `$rev`,")?,

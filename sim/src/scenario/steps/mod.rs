@@ -1,6 +1,7 @@
 //! The `steps` of a scenario: their syntax and limits. [`crate::steps`] runs them.
 
 mod command;
+mod disruption;
 mod keys;
 mod spell;
 mod validate;
@@ -10,7 +11,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::command::Watch;
 pub(crate) use self::command::{Command, Condition, health_check};
+pub use self::disruption::Disruption;
 pub use self::spell::{Speller, spell_duration};
 pub(crate) use self::words::Variables;
 use super::{FaultTarget, Scenario};
@@ -135,6 +138,29 @@ impl Scenario {
             _ => 0,
         };
         self.commands().map(bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Returns whether a step injects a fault or is a [`Disruption`].
+    #[doc(hidden)]
+    pub fn has_disruptive_steps(&self) -> bool {
+        self.commands().any(|(_, command)| matches!(command, Command::Fault(_)) || Disruption::of(&command).is_some())
+    }
+
+    /// Returns the kinds of the steps' faults.
+    #[doc(hidden)]
+    pub fn step_fault_kinds(&self) -> impl Iterator<Item = super::FaultKind> {
+        self.commands()
+            .filter_map(|(_, command)| if let Command::Fault(spec) = command { Some(spec.kind) } else { None })
+    }
+
+    /// Makes each `rate` step only wait for its time, because a program has no workload. Returns whether there was one.
+    #[doc(hidden)]
+    pub fn leave_out_rates(&mut self) -> bool {
+        let are_rates = Vec::from_iter(self.parsed_steps().map(|(_, command)| matches!(command, Ok(Command::Rate(_)))));
+        for (step, _) in self.steps.iter_mut().zip(&are_rates).filter(|(_, is_rate)| **is_rate) {
+            step.action = Some("sleep 0s".into());
+        }
+        are_rates.contains(&true)
     }
 
     /// Returns whether anything but the steps and ordinary clients needs to know the length of the fault phase.

@@ -21,7 +21,7 @@ fn every_request_of_the_workload_is_read_as_it_was_spelled() {
         let (text, command) = if let OpKind::Watch { .. } = op.kind {
             let mut request = workload::watch_create(op.draw, &plan.workload, &seen);
             request.filters.sort_unstable();
-            (Speller::watch(&request), Command::Watch(request))
+            (Speller::watch(&request), Command::Watch(Watch { request, requires_leader: false }))
         } else {
             let request = workload::request(op, &plan.workload, &mut seen);
             (speller.request(&request).expect("it has a command"), Command::Send(request))

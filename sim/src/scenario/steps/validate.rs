@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Command, Condition, Step};
 use crate::scenario::bounds::{DAY_MS, OPS_MAX, is_name};
 use crate::scenario::levels::Level;
-use crate::scenario::{Count, Group, JOINS_MAX, KnobSpec, Scenario};
+use crate::scenario::{Count, FaultKind, Group, JOINS_MAX, KnobSpec, Scenario};
 
 const STEPS_MAX: usize = 1_000;
 const TEXT_BYTES_MAX: usize = 4_096;
@@ -99,8 +99,8 @@ impl Scenario {
 
     fn check_command(&self, command: &Command, named: &Named<'_>, filled_bytes: u64) -> Result<(), String> {
         match command {
-            Command::Fault(spec) if spec.kind.is_for_programs() => {
-                Err(format!("fault `{}` is for tests of programs, which have no steps", spec.kind.name()))
+            Command::Fault(spec) if spec.kind == FaultKind::LeaderChange && spec.place.count != Count::One => {
+                Err("fault `leader-change` takes one member".into())
             }
             Command::Fault(spec) => self.check_level_of(spec).map_err(|(_, what)| what),
             Command::Add { machine, .. } => {
@@ -112,6 +112,9 @@ impl Scenario {
             Command::Fill { keys, .. } => {
                 let what = format!("a `fill` writes at most {FILLED_KEYS_MAX} keys, and all together at most 1GiB");
                 require(*keys <= FILLED_KEYS_MAX && filled_bytes <= FILLED_BYTES_MAX, what)
+            }
+            Command::Rate(_) if self.program.is_some() => {
+                Err("a program has no workload whose rate could be set".into())
             }
             Command::Rate(rate) => {
                 let ms = self.phases.faults_ms.max;
@@ -130,11 +133,19 @@ impl Scenario {
                 let election_timeout_ms = own.election_timeout_ms.or(usual.election_timeout_ms);
                 KnobSpec { heartbeat_interval_ms, election_timeout_ms, ..usual }.check().map_err(|(_, what)| what)
             }
-            Command::Watch(request) if request.fragment && self.level() == Level::Server => {
-                Err("`--fragment` is not supported with a `[server]` section".into())
-            }
+            Command::Watch(watch) if watch.request.fragment => match self.server_level_section() {
+                Some(section) => Err(format!("`--fragment` is not supported with a `[{section}]` section")),
+                None => Ok(()),
+            },
             _ => Ok(()),
         }
+    }
+
+    /// Returns the line of the first invalid step, and its mistake.
+    #[doc(hidden)]
+    pub fn first_step_problem(&self) -> Option<(u64, String)> {
+        let (index, what) = self.step_problems().into_iter().next()?;
+        Some((self.steps[index].line.unwrap_or(1), what))
     }
 
     /// Returns the line of the first step that real processes cannot do, and the reason.

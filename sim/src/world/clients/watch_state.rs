@@ -26,6 +26,8 @@ pub(in crate::world) struct Session {
     pub is_plain: bool,
     /// The index of the step that has started it. It then stays with its member until the faults end.
     pub step: Option<usize>,
+    /// Whether its streams have etcd's `hasleader` metadata.
+    pub requires_leader: bool,
     /// The client's credentials.
     pub caller: Caller,
     pub op: u64,
@@ -150,6 +152,7 @@ impl Session {
             owner: 0,
             is_plain: false,
             step: None,
+            requires_leader: false,
             caller: Caller::Nobody,
             op,
             draw,

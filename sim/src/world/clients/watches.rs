@@ -76,6 +76,9 @@ impl ClientSide<'_, '_> {
             // This timer ends the session, whichever stream it has by then.
             self.run.at(until, Event::Watch { session, generation: 0, timer: WatchTimer::Enough });
         }
+        if self.clients.sessions[session].requires_leader {
+            self.plan_timer(session, WatchTimer::CheckLeader, now);
+        }
         if asks_progress {
             self.plan_timer(session, WatchTimer::AskProgress, now + 400 * MS);
         }
@@ -230,7 +233,7 @@ impl ClientSide<'_, '_> {
     }
 
     /// Closes the stream on the client's side. Unless the session is over, it opens a new one on another member.
-    fn end_stream_here(&mut self, session: usize, pause_ns: u64) {
+    pub(super) fn end_stream_here(&mut self, session: usize, pause_ns: u64) {
         let state = &mut self.clients.sessions[session];
         if !state.is_open {
             return;
@@ -320,6 +323,7 @@ impl ClientSide<'_, '_> {
             WatchTimer::Unanswered if state.is_unanswered(self.run.now(), UNANSWERED_NS) => {
                 self.end_stream_here(session, below(draw, 100 * MS));
             }
+            WatchTimer::CheckLeader if state.is_open => self.check_leader(session),
             WatchTimer::Broken => self.end_stream_here(session, 10 * MS + below(draw, 200 * MS)),
             WatchTimer::AskProgress if state.is_open => {
                 if self.run.now() < self.run.plan.heal_at && permille(nth(nth(draw, 1), self.run.now()), 100) {

@@ -199,7 +199,7 @@ impl World<'_> {
         if status.members != self.cluster[machine].process.status.members {
             self.cluster.membership.record_applied(machine, view);
         }
-        self.cluster[machine].process.record_status(status, view);
+        self.cluster[machine].process.record_status(self.run.now(), status, view);
         if may_know_others {
             self.membership_changes(machine);
         }

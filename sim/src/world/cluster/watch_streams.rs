@@ -3,7 +3,7 @@
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::WatchRequest;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
-use detcd_core::types::StreamId;
+use detcd_core::types::{NodeId, StreamId};
 use detcd_core::watch::WatchMessage;
 use detcd_core::{Input, StreamOp};
 
@@ -11,7 +11,7 @@ use crate::machine::MachineId;
 use crate::observe::IoEvent;
 use crate::tag;
 use crate::world::World;
-use crate::world::event::{ConversationEvent, Event, StreamIn, WatchTimer};
+use crate::world::event::{ConversationEvent, Event, LEADER_CHECK_NS, StreamIn, WatchTimer};
 
 fn is_creation(request: &WatchRequest) -> bool {
     matches!(request.request_union, Some(RequestUnion::CreateRequest(_)))
@@ -39,7 +39,12 @@ impl World<'_> {
             self.client_side().plan_timer(session, WatchTimer::Broken, at);
             return;
         }
+        let awaits_leader =
+            self.clients.sessions[session].requires_leader && self.cluster[machine].process.status.leader == NodeId(0);
         match what {
+            StreamIn::Open(_) if awaits_leader => {
+                self.run.after(LEADER_CHECK_NS, Event::StreamIn { session, generation, machine, what });
+            }
             StreamIn::Open(request) => self.stream_opens(session, machine, *request),
             StreamIn::Request(request) => self.stream_op(session, machine, StreamOp::Request(*request)),
             StreamIn::Credit(bytes) => self.stream_op(session, machine, StreamOp::Credit(bytes)),

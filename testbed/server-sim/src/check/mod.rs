@@ -167,6 +167,7 @@ impl<'a> Checkers<'a> {
     pub fn findings(&self, world: &World) -> (Vec<String>, Account) {
         let mut account = self.encounters().borrow().account();
         account.coverage.add_calls(world);
+        account.steps = self.encounters().borrow().steps(world, &mut account.coverage);
         (self.warnings.clone(), account)
     }
 
@@ -215,6 +216,8 @@ impl<'a> Checkers<'a> {
     fn check(&mut self, now: Nanos, event: Event) -> Result<(), Violation> {
         let violation = |checker| move |detail| Violation::safety(checker, now, detail);
         match event {
+            // These are the calls of steps. Those of a program are `Served`.
+            Event::History(_) if self.program.is_some() => {}
             Event::History(event) => self.client_event(now, event)?,
             Event::LoadStarted(is_assigned) => self.is_assigned = is_assigned,
             Event::CallAssigned(op, due) => self.record.meter.assign_call(op, due),
@@ -463,6 +466,11 @@ impl<'a> Checkers<'a> {
             parting: self.record.parting,
             ..RunReport::default()
         };
-        report.compared_with(scenario, self.deviations)
+        let mut deviations = self.deviations;
+        if world.amendments().steps.has_timed_fault {
+            let text = "the fault of a step was still active when the program ended or called `heal`".into();
+            deviations.push(Deviation { template: world.plan.templates.len(), text, is_omission: true });
+        }
+        report.compared_with(scenario, deviations)
     }
 }

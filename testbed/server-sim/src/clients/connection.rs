@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use detcd_core::api::Status;
@@ -9,7 +10,7 @@ use detcd_sim::history::ClientId;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth, permille};
 use etcd_client::{Channel, Client, ConnectOptions};
-use http::{Request, Uri};
+use http::{HeaderValue, Request, Uri};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
@@ -37,6 +38,14 @@ pub(crate) struct Connection {
     pub(super) http: http2::SendRequest<Body>,
     pub(super) machine: MachineId,
     pub(super) id: ClientId,
+    requires_leader: Arc<AtomicBool>,
+}
+
+impl Connection {
+    /// Gives all further calls of `client` etcd's `hasleader` metadata.
+    pub(super) fn require_leader(&self) {
+        self.requires_leader.store(true, Relaxed);
+    }
 }
 
 #[derive(Clone)]
@@ -90,18 +99,23 @@ impl Clients {
         let sender = http.clone();
         let origin = self.origin(machine);
         let timeout = (draw > 0 && permille(nth(draw, 2), 500)).then(|| format!("{}m", self.timeout() / MS * 3 / 4));
+        let requires_leader = Arc::new(AtomicBool::new(false));
+        let has_metadata = Arc::clone(&requires_leader);
         let service = tower::service_fn(move |mut request: Request<Body>| {
             let path = request.uri().path().to_string();
             *request.uri_mut() = format!("{origin}{path}").parse::<Uri>().expect("a URL and a path");
             if let Some(timeout) = timeout.as_ref().filter(|_| path.starts_with("/etcdserverpb.KV/")) {
                 request.headers_mut().insert("grpc-timeout", timeout.parse().expect("digits and a letter"));
             }
+            if has_metadata.load(Relaxed) {
+                request.headers_mut().insert("hasleader", HeaderValue::from_static("true"));
+            }
             let response = sender.clone().send_request(request);
             async move { Ok::<_, tower::BoxError>(observed(&path, response.await?.map(Body::new))) }
         });
         let options = ConnectOptions::new().with_require_leader(draw > 0 && permille(nth(draw, 3), 300));
         let client = Client::from_channel(Channel::Custom(BoxCloneSyncService::new(service)), Some(options)).await;
-        Some(Connection { client: client.ok()?, http, machine, id: ClientId(self.new_number()) })
+        Some(Connection { client: client.ok()?, http, machine, id: ClientId(self.new_number()), requires_leader })
     }
 
     pub(super) fn origin(&self, machine: MachineId) -> String {

@@ -2,16 +2,17 @@
 
 use std::rc::Rc;
 
-use detcd_core::api::{Request, read_stream};
+use detcd_core::api::{Request, Status, read_stream};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_history::client::{Client, Transport};
 use detcd_sim::balancer::Balancer;
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth, permille};
+use detcd_sim::steps::{Watch, no_leader};
 use detcd_sim::workload::{self, OpKind, PlannedOp};
 
-use super::{Clients, Connection, gateway, is_call, messages, streams};
+use super::{Clients, Connection, gateway, is_call, messages, status_of, streams};
 use crate::event::Event;
 use crate::flags::founder_id;
 use crate::host::world::{MS, SECOND, sleep, within};
@@ -43,7 +44,7 @@ pub(super) async fn call_all(clients: Rc<Clients>, number: u32) {
     let seen = &clients.seen[number as usize];
     let mut ops = world.plan.ops.iter().filter(|op| op.client == number && is_call(op)).peekable();
     let Some(&op) = ops.peek() else { return };
-    let mut client = Client::new(Planned { clients: &clients, op, via: None }, 0);
+    let mut client = Client::new(Planned { clients: &clients, op, via: None, requires_leader: false }, 0);
     for op in ops {
         let Some(request) = request_when_due(&clients, op).await else { continue };
         client.transport.op = op;
@@ -63,18 +64,20 @@ pub(super) async fn watch(clients: Rc<Clients>, op: PlannedOp, until: Nanos) {
     // The library does not show whether a response is a fragment.
     request.fragment = false;
     let is_over = || world.now() >= until || clients.has_finished.get();
-    Client::new(Planned { clients: &clients, op: &op, via: None }, 0).watch(request, is_over).await;
+    Client::new(Planned { clients: &clients, op: &op, via: None, requires_leader: false }, 0)
+        .watch(request, is_over)
+        .await;
 }
 
 /// Watches `machine` until the clients have finished, and passes each response to `report`.
 pub(crate) async fn watch_for_step(
     clients: Rc<Clients>,
     machine: MachineId,
-    request: pb::WatchCreateRequest,
+    Watch { request, requires_leader }: Watch,
     report: impl Fn(pb::WatchResponse),
 ) {
     let op = PlannedOp { id: 0, client: 0, at: 0, draw: 0, kind: OpKind::Watch { until: Nanos::MAX } };
-    let client = Client::new(Planned { clients: &clients, op: &op, via: Some(machine) }, 0);
+    let client = Client::new(Planned { clients: &clients, op: &op, via: Some(machine), requires_leader }, 0);
     client.watch_reporting(request, || clients.has_finished.get(), report).await;
 }
 
@@ -84,10 +87,13 @@ struct Planned<'a> {
     op: &'a PlannedOp,
     /// The member of a step's watch, which is not in the plan.
     via: Option<MachineId>,
+    /// Whether that watch has `--require-leader`.
+    requires_leader: bool,
 }
 
 struct Stream {
-    responses: etcd_client::WatchStream,
+    /// `None` if the member has refused a step's watch for lack of a leader.
+    responses: Option<etcd_client::WatchStream>,
     machine: MachineId,
     /// How long the client takes to consume a response.
     read_ns: Nanos,
@@ -97,6 +103,10 @@ struct Stream {
 impl Planned<'_> {
     fn is_plain(&self) -> bool {
         self.via.is_some() || self.clients.world().plan.workload.is_plain
+    }
+
+    fn lacks_leader(&self, error: &etcd_client::Error) -> bool {
+        self.requires_leader && status_of(error) == Some(Status::NoLeader)
     }
 
     /// Returns the end of the operation if it is a watch.
@@ -157,8 +167,14 @@ impl Transport for Planned<'_> {
         (connection, draw): &mut (Connection, u64),
         request: &pb::WatchCreateRequest,
     ) -> Option<Stream> {
+        if self.requires_leader {
+            connection.require_leader();
+        }
         let opening = connection.client.watch(request.key.clone(), Some(messages::watch_options(request)));
-        let responses = within(self.clients.timeout(), opening).await?.ok()?;
+        let responses = match within(self.clients.timeout(), opening).await? {
+            Err(error) if self.lacks_leader(&error) => None,
+            opened => Some(opened.ok()?),
+        };
         let is_slow = !self.is_plain() && permille(nth(*draw, 10), 300);
         let slow_ms = if is_slow { below(nth(*draw, 11), 1_000) } else { 0 };
         let read_ms =
@@ -171,14 +187,18 @@ impl Transport for Planned<'_> {
         if std::mem::replace(&mut stream.has_received, true) {
             sleep(stream.read_ns).await;
         }
+        let Some(responses) = &mut stream.responses else { return Some(no_leader()) };
         while world.now() < until {
-            let Some(received) = within(SILENCE_MAX.min(until - world.now()), stream.responses.message()).await else {
+            let Some(received) = within(SILENCE_MAX.min(until - world.now()), responses.message()).await else {
                 if std::mem::replace(&mut has_asked, true) {
                     return None;
                 }
-                stream.responses.request_progress().await.ok()?;
+                responses.request_progress().await.ok()?;
                 continue;
             };
+            if received.as_ref().is_err_and(|error| self.lacks_leader(error)) {
+                return Some(no_leader());
+            }
             let Some(response) = received.ok()? else {
                 self.clients.incomplete(format!("a watch stream of {} ended with OK", stream.machine));
                 return None;

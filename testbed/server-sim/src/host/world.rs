@@ -92,6 +92,15 @@ pub(crate) struct Amendments {
     pub nodes: PerMachine<detcd_core::NodeConfig>,
     /// The machines whose added members wait for their `start`.
     pub unstarted: Vec<MachineId>,
+    pub steps: StepsSoFar,
+}
+
+/// How far the steps have come beside a user's program.
+#[derive(Clone, Default)]
+pub(crate) struct StepsSoFar {
+    pub begun: Vec<detcd_sim::steps::Progress>,
+    /// Whether one of their faults has a duration, and has not run out.
+    pub has_timed_fault: bool,
 }
 
 pub(crate) struct Draws {
@@ -229,13 +238,22 @@ impl World {
         let state = Mutex::new(state);
         let (tap, is_over, events) = Default::default();
         let unstarted = plan.script.added.clone();
-        let amendments =
-            Mutex::new(Amendments { throttle: plan.script.throttle(), nodes: plan.nodes.clone(), unstarted });
+        let amendments = Mutex::new(Amendments {
+            throttle: plan.script.throttle(),
+            nodes: plan.nodes.clone(),
+            unstarted,
+            steps: StepsSoFar::default(),
+        });
         Arc::new(World { plan, amendments, settings, scheduler, tap, scratch, is_over, began, state, events })
     }
 
     pub fn amendments(&self) -> MutexGuard<'_, Amendments> {
         self.amendments.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns how many steps beside a user's program have not ended.
+    pub fn steps_left(&self) -> usize {
+        self.plan.script.steps.len() - self.amendments().steps.begun.iter().filter(|it| it.ended_at.is_some()).count()
     }
 
     /// Returns the end of the fault phase, which the last step may have brought forward.

@@ -53,6 +53,11 @@ impl Nemesis {
         self.heal_at().filter(|_| is_over).map_or(0, |at| until.saturating_sub(at.max(self.expired_at.get())))
     }
 
+    /// Returns by how much the fault phase is later than planned, once it has begun.
+    pub fn delay(&self) -> Option<Nanos> {
+        self.delay.get()
+    }
+
     /// Returns the end of a program's fault phase, once that has begun.
     fn heal_at(&self) -> Option<Nanos> {
         self.delay.get().map(|delay| self.world().plan.heal_at + delay)

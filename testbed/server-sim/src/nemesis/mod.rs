@@ -27,7 +27,8 @@ use crate::host::executor::spawn;
 use crate::host::tap::FIRST_OF_CALLS;
 use crate::host::world::{MS, SECOND, World, sleep, within};
 
-/// The IDs of faults on demand start here, above those of the first template and below those of the second.
+/// The IDs of the steps' faults start here, above those of the first template and below those of the second. Those of
+/// faults on demand follow them.
 const FIRST_DEMANDED: u64 = 1_000_000_000;
 
 pub(crate) struct Nemesis {
@@ -39,7 +40,7 @@ pub(crate) struct Nemesis {
     tasks: RefCell<SortedMap<usize, (u64, CancellationToken)>>,
     /// Why faults had no effect, by their ID.
     errors: RefCell<SortedMap<u64, String>>,
-    /// The number of faults on demand so far.
+    /// The number of IDs that the steps and the faults on demand have taken.
     demanded: Cell<u64>,
     /// Under `serve`, whether time follows the real clock now.
     is_paced: Cell<Option<bool>>,
@@ -52,7 +53,7 @@ pub(crate) struct Nemesis {
     expired_at: Cell<Nanos>,
 }
 
-/// Returns whether the user has asked for this fault during the run.
+/// Returns whether the user has asked for this fault in a step, or during the run.
 pub(crate) fn is_demanded(fault: &Episode) -> bool {
     (FIRST_DEMANDED..FIRST_OF_CALLS.into()).contains(&fault.id)
 }
@@ -95,7 +96,7 @@ impl Nemesis {
             timers_changed: Notify::new(),
             tasks: RefCell::default(),
             errors: RefCell::default(),
-            demanded: Cell::new(0),
+            demanded: Cell::new(operator.world().plan.script.steps.len() as u64),
             is_paced: Cell::new(None),
             program,
             delay: Cell::new(None),

@@ -14,13 +14,16 @@ use detcd_sim::Scenario;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::ClientId;
 use detcd_sim::machine::MachineId;
+use detcd_sim::steps::Interpreter;
 
 use crate::clients::Clients;
 use crate::cluster::Cluster;
+use crate::host::executor::spawn;
 use crate::host::socket::{self, TcpStream};
 use crate::host::tcp::{CLIENT_PORT, RETRIES_TIMEOUT};
 use crate::host::world::{MS, SECOND, World, within};
 use crate::nemesis::{Followed, Nemesis};
+use crate::steps::run_beside_program;
 
 pub(crate) const DEFAULT_SCENARIO: &str = "clients";
 /// TCP keepalive, by which a client notices that a member has lost power.
@@ -48,6 +51,9 @@ pub(crate) async fn warm_up(
     let first_fault = world.plan.faults.first().filter(|_| has_startup_faults);
     let deadline = first_fault.map_or(world.plan.converge_within_ns, |fault| fault.start);
     world.wait_until(deadline, || world.is_healthy()).await;
+    if let Some(steps) = Interpreter::of(&world.plan) {
+        spawn(run_beside_program(steps, operator, Rc::clone(&nemesis)));
+    }
     nemesis
 }
 

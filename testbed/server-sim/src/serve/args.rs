@@ -47,7 +47,7 @@ pub(super) struct ServeArgs {
     #[arg(long, value_name = "A..B", value_parser = parse_seeds, requires = "command")]
     pub seeds: Option<SeedRange>,
     /// For short tests: run the command without faults, and then once for each of its calls and each fault that fits
-    /// it. These faults replace the scenario's
+    /// it. These faults replace the scenario's faults and steps
     #[arg(long, value_name = "KINDS", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
     #[arg(value_parser = call_faults::KINDS.map(FaultKind::name), ignore_case = true, requires = "command")]
     #[arg(conflicts_with_all = ["only", "faults_for"])]
@@ -55,7 +55,8 @@ pub(super) struct ServeArgs {
     /// Stop --each-call after this many reruns of a seed. Each sort of call is tried once before any is tried again
     #[arg(long, value_name = "N", requires = "each_call", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_runs: Option<u32>,
-    /// Inject only these faults, such as lost-reply@put:3 or crash@3412ms, and do not shrink. A failure prints them
+    /// Inject only these faults, such as lost-reply@put:3, crash@3412ms or steps, and do not shrink. A failure prints
+    /// them
     #[arg(long, value_name = "FAULTS")]
     pub only: Option<Selection>,
     /// How long the scenario injects faults, such as 90s, or `forever`, which is a day (default: its faults_ms)
@@ -170,6 +171,11 @@ fn parse_fault_time(text: &str) -> Result<Duration, String> {
 impl ServeArgs {
     pub fn denies_inconclusive(&self) -> bool {
         self.deny_inconclusive || self.deny_warnings
+    }
+
+    /// Returns whether `serve` starts the program's process.
+    pub fn owns_process(&self) -> bool {
+        !self.driven && !self.command.is_empty()
     }
 
     /// Lowers the case of names. A driver's flags are in a test's source, so the environment can override them.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _, Read, Write};
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -95,16 +95,53 @@ pub(super) enum End {
 
 type Tail = Arc<Mutex<VecDeque<u8>>>;
 
+/// A process group that this process has created. It is killed when this is dropped, also by a panic.
+pub(super) struct ProcessGroup(Pid);
+
+impl ProcessGroup {
+    /// Returns the group of a child that has just been started as the leader of one.
+    pub fn of(leader: &Child) -> ProcessGroup {
+        ProcessGroup(pid_of(leader).expect("it has not been waited for"))
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        let _ = kill_process_group(self.0, Signal::KILL);
+    }
+}
+
+fn pid_of(child: &Child) -> Option<Pid> {
+    Pid::from_raw(child.id()? as i32)
+}
+
+/// How the command is started.
+pub(super) struct Launch {
+    pub command: Vec<OsString>,
+    pub variables: Vec<(&'static str, String)>,
+    pub output: Output,
+    /// Whether it gets a process group of its own, so that signals reach its children. It then cannot read a terminal.
+    pub has_group: bool,
+}
+
 pub(super) struct Program {
     runner: Runner,
     tail: Tail,
 }
 
 enum Runner {
-    /// The command, its process ID, and the threads that read its output.
-    Process(Child, Pid, Vec<JoinHandle<()>>),
+    Process(Launch, Box<Process>),
     /// The channel has the driver's next line.
     Driver(oneshot::Receiver<String>),
+}
+
+/// One start of the command.
+struct Process {
+    child: Child,
+    /// `None` if it shares ours, and once it has been killed.
+    group: Option<ProcessGroup>,
+    /// The threads that read its output.
+    readers: Vec<JoinHandle<()>>,
 }
 
 /// Copies a pipe to `tail` and `echo`, on a thread, so that a slow terminal cannot stall the cluster.
@@ -125,21 +162,29 @@ fn append(tail: &Tail, bytes: &[u8]) {
     tail.drain(..excess);
 }
 
-impl Program {
-    pub fn spawn(command: &[OsString], variables: &[(&str, String)], output: Output) -> Result<Program, UsageError> {
+/// Returns an exit status as a shell reports it.
+fn end_of(status: ExitStatus) -> End {
+    let code = status.code().or(status.signal().map(|signal| 128 + signal));
+    End::Exited(code.map_or(1, |code| code as u8))
+}
+
+impl Process {
+    fn start(launch: &Launch, tail: &Tail) -> Result<Process, UsageError> {
+        let Launch { command, variables, output, has_group } = launch;
         let failed = |error| UsageError(format!("failed to run {}: {error}", command[0].display()));
-        let (mut process, tail, mut readers) = (Command::new(&command[0]), Tail::default(), Vec::new());
+        let mut process = Command::new(&command[0]);
+        let mut readers = Vec::new();
         // With this variable of `cargo sim`, each `detcd-sim fault` in the command would run cargo.
         process.env_remove("CARGO_MANIFEST_DIR");
-        // In its own process group, the command can be stopped with its children. But it could not read a terminal.
-        if output == Output::Hidden {
-            process.stdin(Stdio::null()).process_group(0);
-        } else if !io::stdin().is_terminal() {
+        if *has_group {
             process.process_group(0);
+        }
+        if *output == Output::Hidden || *has_group && io::stdin().is_terminal() {
+            process.stdin(Stdio::null());
         }
         let mut pipe = |echo| {
             let (reader, writer) = io::pipe().map_err(failed)?;
-            readers.push(tee(reader, Arc::clone(&tail), echo));
+            readers.push(tee(reader, Arc::clone(tail), echo));
             Ok::<_, UsageError>(writer)
         };
         match output {
@@ -147,13 +192,66 @@ impl Program {
             Output::Echoed => _ = process.stdout(pipe(Box::new(io::stdout()))?).stderr(pipe(Box::new(io::stderr()))?),
             Output::ToStderr | Output::Hidden => {
                 let both =
-                    if output == Output::Hidden { pipe(Box::new(io::sink())) } else { pipe(Box::new(io::stderr())) }?;
+                    if *output == Output::Hidden { pipe(Box::new(io::sink())) } else { pipe(Box::new(io::stderr())) }?;
                 process.stdout(both.try_clone().map_err(failed)?).stderr(both);
             }
         }
-        let child = process.args(&command[1..]).envs(variables.to_vec()).kill_on_drop(true).spawn().map_err(failed)?;
-        let pid = child.id().and_then(|id| Pid::from_raw(id as i32)).expect("it has not been waited for");
-        Ok(Program { runner: Runner::Process(child, pid, readers), tail })
+        let child = process.args(&command[1..]).envs(variables.clone()).kill_on_drop(true).spawn().map_err(failed)?;
+        let group = has_group.then(|| ProcessGroup::of(&child));
+        Ok(Process { child, group, readers })
+    }
+
+    fn signal(&self, signal: Signal) {
+        if let Some(ProcessGroup(group)) = self.group {
+            let _ = kill_process_group(group, signal);
+        } else if let Some(pid) = pid_of(&self.child) {
+            // It may have created a group itself.
+            let _ = kill_process_group(pid, signal).or_else(|_| kill_process(pid, signal));
+        }
+    }
+}
+
+impl Program {
+    pub fn spawn(launch: Launch) -> Result<Program, UsageError> {
+        let tail = Tail::default();
+        let process = Process::start(&launch, &tail)?;
+        Ok(Program { runner: Runner::Process(launch, process.into()), tail })
+    }
+
+    /// Returns whether it is a command with a process group of its own, which faults can pause and kill.
+    pub fn has_group(&self) -> bool {
+        matches!(&self.runner, Runner::Process(launch, _) if launch.has_group)
+    }
+
+    pub fn pause(&self) {
+        self.signal(Signal::STOP);
+    }
+
+    pub fn resume(&self) {
+        self.signal(Signal::CONT);
+    }
+
+    fn signal(&self, signal: Signal) {
+        if let Runner::Process(_, process) = &self.runner {
+            process.signal(signal);
+        }
+    }
+
+    /// Kills the command's process group. Returns the command's end if it had just exited by itself.
+    pub async fn kill(&mut self) -> Option<End> {
+        let Runner::Process(_, process) = &mut self.runner else { unreachable!("a driver's test has no group") };
+        process.group = None;
+        // It may have left its group.
+        let _ = process.child.start_kill();
+        let status = process.child.wait().await.expect("a child can be waited for");
+        (status.signal() != Some(Signal::KILL.as_raw())).then(|| end_of(status))
+    }
+
+    /// Starts the command again after [`Program::kill`]. Its output follows the earlier one.
+    pub fn restart(&mut self) -> Result<(), UsageError> {
+        let Runner::Process(launch, process) = &mut self.runner else { unreachable!("it has been killed") };
+        **process = Process::start(launch, &self.tail)?;
+        Ok(())
     }
 
     /// Asks the driver to run its test once.
@@ -168,11 +266,7 @@ impl Program {
     /// Waits for the exit status, as a shell reports it. Returns `None` if the driver has gone.
     pub async fn wait(&mut self) -> Option<End> {
         match &mut self.runner {
-            Runner::Process(child, ..) => {
-                let status = child.wait().await.expect("a child can be waited for");
-                let code = status.code().or(status.signal().map(|signal| 128 + signal));
-                Some(End::Exited(code.map_or(1, |code| code as u8)))
-            }
+            Runner::Process(_, process) => Some(end_of(process.child.wait().await.expect("a child can be waited for"))),
             Runner::Driver(line) => {
                 let result: Value = serde_json::from_str(&line.await.ok()?).ok()?;
                 append(&self.tail, result["output"].as_str().unwrap_or_default().as_bytes());
@@ -184,22 +278,22 @@ impl Program {
 
     /// Stops the command and its process group, with SIGTERM and then SIGKILL. Returns the end of its output.
     pub async fn stop(mut self, is_interrupted: bool) -> String {
-        if let Runner::Process(child, pid, readers) = &mut self.runner {
+        if let Runner::Process(_, process) = &mut self.runner {
             // A terminal sends Ctrl-C to the command, too.
             if is_interrupted && io::stdin().is_terminal() {
-                within(SECOND, child.wait()).await;
+                within(SECOND, process.child.wait()).await;
             }
-            if kill_process_group(*pid, Signal::TERM).is_err() && child.id().is_some() {
-                let _ = kill_process(*pid, Signal::TERM);
-            }
-            within(10 * SECOND, child.wait()).await;
+            process.signal(Signal::TERM);
+            // A paused process cannot handle that.
+            process.signal(Signal::CONT);
+            within(10 * SECOND, process.child.wait()).await;
             // A process that the command has left behind may hold the pipes open.
             let began = Stopwatch::start();
-            while !readers.iter().all(JoinHandle::is_finished) && began.elapsed() < Duration::from_secs(2) {
+            while !process.readers.iter().all(JoinHandle::is_finished) && began.elapsed() < Duration::from_secs(2) {
                 sleep(MS).await;
             }
-            let _ = kill_process_group(*pid, Signal::KILL);
-            let _ = child.kill().await;
+            process.group = None;
+            let _ = process.child.kill().await;
         }
         let bytes = Vec::from(self.tail.lock().unwrap_or_else(PoisonError::into_inner).clone());
         let text = String::from_utf8_lossy(&bytes);

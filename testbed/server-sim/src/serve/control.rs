@@ -18,6 +18,7 @@ use serde_json::{Map, Value, json};
 use tokio::net::TcpStream;
 
 use super::args::FaultArgs;
+use super::process_faults;
 use crate::host::world::MS;
 use crate::nemesis::Nemesis;
 use crate::program::demand;
@@ -25,10 +26,10 @@ use crate::program::demand;
 pub(super) const VARIABLE: &str = "DETCD_CONTROL";
 const BODY_BYTES_MAX: usize = 1 << 16;
 
-/// Serves one connection to the control port.
-pub(super) async fn serve(nemesis: Rc<Nemesis>, stream: TcpStream) {
+/// Serves one connection to the control port. `has_process` says whether faults can pause and kill the program.
+pub(super) async fn serve(nemesis: Rc<Nemesis>, has_process: bool, stream: TcpStream) {
     let service = hyper::service::service_fn(async |request| {
-        let (status, body) = match answer(&nemesis, request).await {
+        let (status, body) = match answer(&nemesis, has_process, request).await {
             Ok(body) => (StatusCode::OK, body),
             Err((status, error)) => (status, json!({ "error": error })),
         };
@@ -38,7 +39,11 @@ pub(super) async fn serve(nemesis: Rc<Nemesis>, stream: TcpStream) {
     let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
 }
 
-async fn answer(nemesis: &Rc<Nemesis>, request: Request<Incoming>) -> Result<Value, (StatusCode, String)> {
+async fn answer(
+    nemesis: &Rc<Nemesis>,
+    has_process: bool,
+    request: Request<Incoming>,
+) -> Result<Value, (StatusCode, String)> {
     let (invalid, conflict) = (|error| (StatusCode::BAD_REQUEST, error), |error| (StatusCode::CONFLICT, error));
     match (request.method(), request.uri().path()) {
         _ if request.headers().contains_key(ORIGIN) => Err((StatusCode::FORBIDDEN, "web pages have no access".into())),
@@ -56,6 +61,10 @@ async fn answer(nemesis: &Rc<Nemesis>, request: Request<Incoming>) -> Result<Val
             let table = toml::Value::try_from(fields).map_err(|error| invalid(error.to_string()))?;
             let fault = FaultSpec::parse(&table.to_string()).map_err(invalid)?;
             demand::check(&fault, Level::Serve).map_err(invalid)?;
+            if process_faults::KINDS.contains(&fault.kind) && !has_process {
+                let needed = "a command that `serve` has started, and whose stdin is not a terminal";
+                return Err(invalid(format!("fault `{}` is not available here: it needs {needed}", fault.kind.name())));
+            }
             let struck = nemesis.inject(&fault).await.map_err(conflict)?;
             Ok(json!({ "members": struck.iter().map(ToString::to_string).collect::<Value>() }))
         }
@@ -72,11 +81,14 @@ fn status(nemesis: &Nemesis) -> Value {
     let faults = schedule.active().map(|strike| {
         json!({ "kind": strike.fault.kind.name(), "member": strike.target().map(|machine| machine.to_string()) })
     });
+    let listed = world.members();
+    let machines = world.plan.nodes.machines().filter(|it| it.place() < world.plan.founders || listed.contains(it));
     json!({
         "time_ms": world.now() / MS,
         "leader": world.leader().map(|leader| leader.to_string()),
-        "members": world.plan.nodes.machines().map(member).collect::<Value>(),
+        "members": machines.map(member).collect::<Value>(),
         "faults": faults.collect::<Value>(),
+        "steps_left": if nemesis.is_healed() { 0 } else { world.steps_left() },
     })
 }
 

@@ -17,9 +17,16 @@ pub(super) struct Environment {
 }
 
 impl Environment {
-    pub fn new(args: &ServeArgs, settings: &Settings, ports: &Ports, seed: u64) -> Result<Environment, UsageError> {
+    /// The endpoints are those of the `founders`, without the members that steps may add.
+    pub fn new(
+        args: &ServeArgs,
+        settings: &Settings,
+        ports: &Ports,
+        founders: usize,
+        seed: u64,
+    ) -> Result<Environment, UsageError> {
         let url = |address| format!("{}://{address}", settings.scheme());
-        let endpoints = Vec::from_iter(settings.real_addresses.iter().map(url)).join(",");
+        let endpoints = Vec::from_iter(settings.real_addresses[..founders].iter().map(url)).join(",");
         let mut variables = vec![
             ("ETCD_ENDPOINTS", endpoints.clone()),
             ("ETCDCTL_ENDPOINTS", endpoints),

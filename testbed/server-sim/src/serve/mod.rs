@@ -6,6 +6,7 @@ mod control;
 mod environment;
 mod findings;
 mod ports;
+mod process_faults;
 mod ready;
 mod results;
 mod run;
@@ -21,6 +22,7 @@ use std::rc::Rc;
 
 use detcd_scenarios::campaign::runner::quoted;
 use detcd_scenarios::catalogue;
+use detcd_scenarios::output_file::Output;
 use detcd_scenarios::usage::{self, UsageError};
 use serde_json::json;
 
@@ -52,6 +54,12 @@ fn say(line: impl Display) {
 }
 
 fn serve(args: &ServeArgs) -> Result<u8, UsageError> {
+    // Only the default can fail here. It may be below the sources of a test, which may be read-only.
+    if !args.command.is_empty()
+        && let Err(error) = Output::Directory.check_flag("out", &args.out)
+    {
+        say(format!("warning: no report can be written: {error}"));
+    }
     let (mut results, interrupt) = (Results { args, cases: Vec::new() }, Interrupt::catch());
     // An error in a later run must not lose the results of the earlier ones.
     let error = match serve_seeds(&mut results, &interrupt) {
@@ -79,15 +87,22 @@ fn serve_seeds(results: &mut Results<'_>, interrupt: &Interrupt) -> Result<(), U
         given.scenario.resize_fault_phase(&given.toml, time.as_millis() as u64);
     }
     let scenario = given.scenario;
+    let is_default = args.scenario.eq_ignore_ascii_case(DEFAULT_SCENARIO);
+    // Not every command can be started twice on one cluster, so the default scenario spares it.
+    let lacking: &[_] = if args.owns_process() && !is_default { &[] } else { &process_faults::KINDS };
     let runs = &Cell::new(0);
     let mut reported = Default::default();
     for seed in args.seeds.map_or(args.seed..=args.seed, |seeds| seeds.start..=seeds.end - 1) {
-        let (source, left_out) = adapt(&scenario, seed, "")?;
-        if !args.scenario.eq_ignore_ascii_case(DEFAULT_SCENARIO) {
+        let (source, mut left_out) = adapt(&scenario, seed, "", lacking)?;
+        if args.each_call.is_some() && !scenario.steps.is_empty() {
+            left_out.insert("the steps".into());
+        }
+        if !is_default {
             left_out.difference(&reported).for_each(|what| say(format!("left out {what}")));
         }
         reported = left_out;
-        let declares_faults = scenario.settled(seed).faults.is_some_and(|faults| !faults.is_empty());
+        let declares_faults =
+            scenario.settled(seed).faults.is_some_and(|faults| !faults.is_empty()) || scenario.has_disruptive_steps();
         let only = args.each_call.as_ref().map(|_| Selection::default()).or(args.only.clone());
         let (source, timeout) = (Rc::new(source), args.timeout);
         let trial = Trial { args, interrupt, runs, source, declares_faults, seed, only, is_rerun: false, timeout };

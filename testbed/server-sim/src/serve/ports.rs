@@ -46,7 +46,8 @@ impl Ports {
         address(&self.control)
     }
 
-    pub fn serve(self, nemesis: Rc<Nemesis>) {
+    /// `has_process` says whether faults can pause and kill the program.
+    pub fn serve(self, nemesis: Rc<Nemesis>, has_process: bool) {
         let connections = Rc::new(Cell::new(0));
         for (machine, listener) in nemesis.world().plan.nodes.machines().zip(self.members) {
             let (world, connections) = (Arc::clone(nemesis.world()), Rc::clone(&connections));
@@ -55,7 +56,7 @@ impl Ports {
                 spawn(relay(Arc::clone(&world), machine, ClientId(connections.get()), stream));
             }));
         }
-        spawn(accept(self.control, move |stream| spawn(control::serve(Rc::clone(&nemesis), stream))));
+        spawn(accept(self.control, move |stream| spawn(control::serve(Rc::clone(&nemesis), has_process, stream))));
     }
 }
 

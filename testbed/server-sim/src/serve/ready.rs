@@ -7,10 +7,10 @@ use std::rc::Rc;
 
 use detcd_sim::history::Nanos;
 use http::Request;
-use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
 use super::args::ReadyArgs;
+use super::command::ProcessGroup;
 use super::control;
 use crate::check::Encounters;
 use crate::event::Event;
@@ -18,15 +18,6 @@ use crate::host::world::{MS, SECOND, sleep, within};
 use crate::nemesis::Nemesis;
 
 const PROBE_TIMEOUT: Nanos = 10 * SECOND;
-
-/// Kills a probe with its children when it is dropped.
-struct ProcessGroup(Pid);
-
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        let _ = kill_process_group(self.0, Signal::KILL);
-    }
-}
 
 pub(super) struct Readiness {
     pub args: ReadyArgs,
@@ -68,7 +59,7 @@ impl Readiness {
             let failed = |error| format!("--ready-command: {error}");
             let child =
                 command.process_group(0).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().map_err(failed)?;
-            let _group = child.id().and_then(|id| Pid::from_raw(id as i32)).map(ProcessGroup);
+            let _group = ProcessGroup::of(&child);
             let output = child.wait_with_output().await.map_err(failed)?;
             let stderr = String::from_utf8_lossy(&output.stderr);
             let detail = stderr.lines().next_back().map(|line| format!(" ({line})")).unwrap_or_default();

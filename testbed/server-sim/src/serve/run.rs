@@ -1,8 +1,9 @@
 //! One run of `serve`: a new cluster, and the program once.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +16,16 @@ use detcd_sim::check::{Finding, ViolationKind};
 use detcd_sim::facts::WARNING;
 use detcd_sim::history::Nanos;
 use detcd_sim::plan::Plan;
-use detcd_sim::{RunOptions, TraceLine};
+use detcd_sim::{RunOptions, Scenario, TraceLine};
 use tokio::runtime::{Builder, Runtime};
 
 use super::args::{ServeArgs, Tls};
-use super::command::{End, Interrupt, Output, Program, Stopwatch};
+use super::command::{End, Interrupt, Launch, Output, Program, Stopwatch};
 use super::environment::Environment;
 use super::ports::Ports;
 use super::ready::Readiness;
 use super::selection::{FaultName, Selection};
-use super::{quoted, say};
+use super::{process_faults, quoted, say};
 use crate::check::{Account, seconds};
 use crate::event::Event;
 use crate::host::call_faults::CallFault;
@@ -123,8 +124,32 @@ impl<'a> Trial<'a> {
         }
     }
 
+    /// Returns the scenario, without its steps unless they are selected.
+    fn scenario(&self) -> Result<Cow<'_, Scenario>, UsageError> {
+        let mut scenario = Cow::Borrowed(&self.source.scenario);
+        match self.only.as_ref().map(|only| only.0.contains(&FaultName::Steps)) {
+            Some(true) if scenario.steps.is_empty() => {
+                return Err(UsageError("--only: the scenario has no steps".into()));
+            }
+            Some(false) => scenario.to_mut().steps.clear(),
+            Some(true) | None => {}
+        }
+        Ok(scenario)
+    }
+
+    /// Returns whether the command gets a process group of its own. A first run that no fault needs to signal keeps the
+    /// terminal instead.
+    fn has_process_group(&self) -> bool {
+        let is_hidden = self.is_rerun && !self.args.no_capture;
+        let keeps_terminal =
+            io::stdin().is_terminal() && !is_hidden && !process_faults::are_planned(&self.source.scenario);
+        self.args.owns_process() && !keeps_terminal
+    }
+
     pub fn run(self) -> Result<Run<'a>, UsageError> {
-        let (Trial { args, seed, .. }, scenario, mut lines) = (self.clone(), &self.source.scenario, VecDeque::new());
+        let Trial { args, seed, .. } = self;
+        let scenario = &*self.scenario()?;
+        let mut lines = VecDeque::new();
         let mut sink = |line: &TraceLine| {
             if !self.is_rerun {
                 narrate(line, args.quiet);
@@ -139,9 +164,9 @@ impl<'a> Trial<'a> {
         let options = RunOptions { removed_faults: removed_faults.unwrap_or_default(), ..RunOptions::default() };
         let runtime = paused_runtime(Builder::new_current_thread().enable_io());
         let _context = runtime.enter();
-        let ports = runtime.block_on(Ports::bind(scenario.nodes.min as u16, args.port))?;
+        let ports = runtime.block_on(Ports::bind(scenario.machines_max() as u16, args.port))?;
         let settings = self.settings(&ports);
-        let environment = Environment::new(args, &settings, &ports, seed)?;
+        let environment = Environment::new(args, &settings, &ports, scenario.nodes.min as usize, seed)?;
         let mut simulation = Simulation::new(scenario, seed, settings, &options, Some(&mut sink));
         simulation.checkers.allow(&args.allow);
         // A driver's test cannot be stopped, so it must keep its cluster.
@@ -165,7 +190,8 @@ impl<'a> Trial<'a> {
         let (warnings, account) = simulation.checkers.findings(&world);
         let plan = &world.plan;
         let in_plan = |id: u64| plan.faults.iter().find(|planned| planned.id == id).map(FaultName::of);
-        let started = account.faults.iter().filter_map(|fault| in_plan(fault.id)).collect();
+        let steps = (!world.amendments().steps.begun.is_empty()).then_some(FaultName::Steps);
+        let started = steps.into_iter().chain(account.faults.iter().filter_map(|fault| in_plan(fault.id))).collect();
         let mut report = simulation.checkers.report(scenario, seed, &world);
         if self.only.is_some() {
             // The minima are for all of the scenario's faults.
@@ -213,10 +239,11 @@ impl<'a> Trial<'a> {
         let nemesis = simulation.run_until(runtime, warm_up(&world, scenario, program, args.startup_faults))?;
         nemesis.use_real_clock();
         spawn(Rc::clone(&nemesis).serve_call_faults());
-        ports.serve(Rc::clone(&nemesis));
+        ports.serve(Rc::clone(&nemesis), self.has_process_group());
         let variables = environment.variables.clone();
         let readiness = Rc::new(Readiness { args, variables, nemesis, encounters, obstacle: None.into() });
-        if !readiness.args.startup_faults && !world.plan.faults.is_empty() {
+        let has_fault_phase = !world.plan.faults.is_empty() || !world.plan.script.steps.is_empty();
+        if !readiness.args.startup_faults && has_fault_phase {
             spawn(Rc::clone(&readiness).begin_faults(scenario.phases.warmup_ms.min * MS));
         }
         Some(readiness)
@@ -228,24 +255,24 @@ impl<'a> Trial<'a> {
         simulation: &mut Simulation<'_>,
         runtime: &Runtime,
         nemesis: &Nemesis,
-        variables: &[(&str, String)],
+        variables: &[(&'static str, String)],
     ) -> Result<(End, String, Duration), UsageError> {
         let (Trial { args, interrupt, timeout, .. }, world) = (self, Arc::clone(&simulation.world));
         let stopwatch = Stopwatch::start();
         let mut program = self.start(variables)?;
         let exit = async {
             let Some(program) = &mut program else { return std::future::pending().await };
-            program.wait().await
+            process_faults::supervise(program, &world).await
         };
         let end = async {
             tokio::select! {
                 biased;
-                end = exit => end.unwrap_or(End::Interrupted(1)),
-                () = interrupt.wait() => End::Aborted,
-                () = stopwatch.wait_for(*timeout) => End::TimedOut(timeout.unwrap_or_default()),
+                end = exit => end.map(|end| end.unwrap_or(End::Interrupted(1))),
+                () = interrupt.wait() => Ok(End::Aborted),
+                () = stopwatch.wait_for(*timeout) => Ok(End::TimedOut(timeout.unwrap_or_default())),
             }
         };
-        let end = simulation.run_until(runtime, end).unwrap_or(End::Aborted);
+        let end = simulation.run_until(runtime, end).unwrap_or(Ok(End::Aborted))?;
         let (end, elapsed) = (interrupt.status().map_or(end, End::Interrupted), stopwatch.elapsed());
         // The command's own failure comes before a warning.
         simulation.checkers.denies_warnings = args.deny_warnings && end == End::Exited(0);
@@ -266,7 +293,7 @@ impl<'a> Trial<'a> {
     }
 
     /// Starts the program, or prints the variables if there is none.
-    fn start(&self, variables: &[(&str, String)]) -> Result<Option<Program>, UsageError> {
+    fn start(&self, variables: &[(&'static str, String)]) -> Result<Option<Program>, UsageError> {
         let output = match self.args {
             ServeArgs { driven: true, .. } => return Ok(Some(Program::request(&self.name(), variables))),
             args if args.command.is_empty() => {
@@ -278,16 +305,18 @@ impl<'a> Trial<'a> {
             ServeArgs { json: true, .. } => Output::ToStderr,
             _ => Output::Echoed,
         };
-        Program::spawn(&self.args.command, variables, output).map(Some)
+        let command = self.args.command.clone();
+        let has_group = self.has_process_group();
+        Program::spawn(Launch { command, variables: variables.to_vec(), output, has_group }).map(Some)
     }
 }
 
-/// Prints warnings and faults as they happen.
+/// Prints warnings, faults and steps as they happen.
 fn narrate(line: &TraceLine, is_quiet: bool) {
     let at = || format!("{:>9}", seconds(line.at));
     if let Some(warning) = line.text.strip_prefix(WARNING) {
         say(format!("{}  warning: {warning}", at()));
-    } else if line.facts.kind == "program" && !is_quiet {
+    } else if (line.facts.kind == "program" || line.text.starts_with("STEP ")) && !is_quiet {
         say(format!("{}  {}", at(), line.text));
     } else if let Some((_, kind, is_active)) = line.facts.fault.filter(|_| !is_quiet) {
         let machine = line.machine.map(|machine| format!(" {machine}")).unwrap_or_default();

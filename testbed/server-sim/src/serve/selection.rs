@@ -20,6 +20,8 @@ pub(super) enum FaultName {
         at_ms: u64,
     },
     OfCall(CallFault),
+    /// All steps of the scenario. Each may depend on those before it, so they are selected together.
+    Steps,
 }
 
 impl FaultName {
@@ -33,6 +35,7 @@ impl fmt::Display for FaultName {
         match self {
             FaultName::Planned { kind, at_ms } => write!(f, "{}@{at_ms}ms", kind.name()),
             FaultName::OfCall(fault) => fault.fmt(f),
+            FaultName::Steps => f.write_str("steps"),
         }
     }
 }
@@ -49,7 +52,7 @@ impl Selection {
     /// Returns the IDs of the `planned` faults that are not selected.
     pub fn removed_from(&self, planned: &[Episode]) -> Result<BTreeSet<u64>, UsageError> {
         let is_known = |name: &&FaultName| {
-            matches!(name, FaultName::OfCall(_)) || planned.iter().any(|fault| FaultName::of(fault) == **name)
+            !matches!(name, FaultName::Planned { .. }) || planned.iter().any(|fault| FaultName::of(fault) == **name)
         };
         if let Some(name) = self.0.iter().find(|name| !is_known(name)) {
             return Err(UsageError(format!("--only: {name} is not planned for this scenario, seed and --faults-for")));
@@ -72,6 +75,9 @@ impl FromStr for Selection {
 
     fn from_str(text: &str) -> Result<Selection, String> {
         let name = |text: &str| {
+            if text == "steps" {
+                return Ok(FaultName::Steps);
+            }
             let planned = text.split_once('@').and_then(|(kind, at)| {
                 let kind = *FaultKind::ALL.iter().find(|it| it.name() == kind)?;
                 Some(FaultName::Planned { kind, at_ms: parse_ms(at).ok()? })
@@ -81,6 +87,6 @@ impl FromStr for Selection {
         let text = text.to_ascii_lowercase();
         let names = text.split(',').map(str::trim).filter(|it| *it != "none").map(name);
         let all = names.collect::<Result<_, String>>();
-        all.map(Selection).map_err(|form| format!("{form}; or KIND@TIME, such as crash@3412ms; or none"))
+        all.map(Selection).map_err(|form| format!("{form}; or KIND@TIME, such as crash@3412ms; or steps; or none"))
     }
 }

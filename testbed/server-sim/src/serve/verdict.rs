@@ -8,6 +8,7 @@ use detcd_sim::scenario::FaultKind;
 
 use super::command::End;
 use super::run::Run;
+use super::selection::FaultName;
 use crate::check::seconds;
 use crate::host::world::SECOND;
 
@@ -111,7 +112,9 @@ impl Run<'_> {
     }
 
     pub fn expects_faults(&self) -> bool {
-        self.trial.only.as_ref().map_or(self.trial.declares_faults, |only| !only.0.is_empty())
+        let is_fault =
+            |name: &FaultName| *name != FaultName::Steps || self.trial.source.scenario.has_disruptive_steps();
+        self.trial.only.as_ref().map_or(self.trial.declares_faults, |only| only.0.iter().any(is_fault))
     }
 
     fn why_inconclusive(&self) -> Option<String> {
@@ -119,14 +122,15 @@ impl Run<'_> {
         let expects_faults = self.expects_faults();
         let is_healthy = !expects_faults && trial.args.each_call.is_none();
         Some(match account.faults.len() {
-            0 if is_healthy && !trial.args.denies_inconclusive() => return None,
+            0 if is_healthy && account.steps.unfinished.is_none() && !trial.args.denies_inconclusive() => return None,
             _ if !account.has_called && self.output.contains("(cached)") => {
                 "the program made no call, because Go has cached its result; use `go test -count=1`".into()
             }
             _ if !account.has_called => "the program made no call to ETCD_ENDPOINTS".into(),
-            _ if is_healthy => return None,
             _ if let Some(why) = &self.unready => format!("the program was never ready for faults: {why}"),
-            _ if !expects_faults || account.faults_met > 0 => return None,
+            _ if let Some(why) = &account.steps.unfinished => why.clone(),
+            _ if !expects_faults || account.faults_met > 0 || !account.steps.met.is_empty() => return None,
+            _ if self.started.contains(&FaultName::Steps) => "no step reached a call, a watch or a lease".into(),
             0 if trial.only.is_some() => "the fault did not take place".into(),
             0 => "the program ended before the first fault; --each-call injects faults into short tests".into(),
             _ => "no fault reached a call, a watch or a lease; try more --seeds, or --each-call".into(),
@@ -168,12 +172,13 @@ impl Run<'_> {
         }
     }
 
-    /// Returns whether this run has failed in the way of `other`. A denied warning must be of the same kind, and a
-    /// command that has failed must have printed the same error.
+    /// Returns whether this run has failed in the way of `other`. A denied warning must be of the same kind, a step in
+    /// the same line, and a command that has failed must have printed the same error.
     pub fn fails_like(&self, other: &Run<'_>) -> bool {
         let how = |run: &Run<'_>| {
             let ending = run.ending.as_ref()?;
-            let kind = ending.detail.split(':').next().filter(|_| ending.checker == "mistakes").map(String::from);
+            let has_kind = ["mistakes", detcd_sim::steps::CHECKER].contains(&ending.checker.as_str());
+            let kind = has_kind.then(|| ending.detail.split(':').next().map(String::from));
             Some((run.status(), ending.checker.clone(), kind))
         };
         let error = other.error_line().filter(|_| matches!(other.end, End::Exited(1..)));

@@ -68,6 +68,7 @@ impl Failure {
         self.story = story.iter().map(|(_, text)| text.clone()).collect();
         let faults = run.impact.faults.into_iter();
         self.faults = faults.map(|it| it.machine.map_or(it.kind.clone(), |at| format!("{} {at}", it.kind))).collect();
+        self.faults.extend(shrunk.source.scenario.steps.iter().map(|step| format!("step `{:.60}`", step.text())));
         std::fs::create_dir_all(&test.out)?;
         let stem = std::path::absolute(test.out.join(format!("{}-{}", test.name, self.seed)))?;
         let (scenario, html) = (stem.with_extension("shrunk.toml"), stem.with_extension("html"));

@@ -162,7 +162,7 @@ impl Test {
         }
         let mut coverage = Coverage::default();
         for seed in seeds.clone() {
-            let (source, left_out) = adapt(&given.scenario, seed, &self.name)?;
+            let (source, left_out) = adapt(&given.scenario, seed, &self.name, &[])?;
             left_out
                 .iter()
                 .filter(|_| seed == seeds.start)
@@ -177,7 +177,10 @@ impl Test {
             }
             coverage.merge(&account.coverage);
         }
-        if given.scenario.swarm || given.scenario.faults.is_some_and(|faults| !faults.is_empty()) {
+        if given.scenario.swarm
+            || !given.scenario.steps.is_empty()
+            || given.scenario.faults.is_some_and(|faults| !faults.is_empty())
+        {
             coverage.line().iter().for_each(|line| eprintln!("{}: {line}", self.name));
         }
         Ok(None)

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use detcd_core::time::nanos;
 use detcd_sim::history::Nanos;
+use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::FaultSpec;
 use detcd_sim::scenario::levels::Level;
 use etcd_client::{Client, ConnectOptions};
@@ -64,9 +65,11 @@ impl Sim {
         Client::connect_with_balanced_channel(endpoints, options, dialler).await
     }
 
-    /// Returns the client URLs of m1, m2 and so on.
+    /// Returns the client URLs of m1, m2 and so on, without the members that steps add.
     pub fn endpoints(self) -> Vec<String> {
-        world().plan.nodes.machines().map(|machine| format!("http://{}:{CLIENT_PORT}", host_name(machine))).collect()
+        MachineId::first(world().plan.founders)
+            .map(|machine| format!("http://{}:{CLIENT_PORT}", host_name(machine)))
+            .collect()
     }
 
     /// Starts a program. Faults may pause or crash it, together with all tasks that it spawns. After a crash, `main` is
@@ -106,12 +109,17 @@ impl Sim {
         on_cluster(async |nemesis| nemesis.heal().await).await
     }
 
-    /// Waits for the end of the scenario's fault phase, and then heals the cluster.
+    /// Waits for the end of the scenario's fault phase, which its last step may end, and then heals the cluster.
     ///
     /// # Errors
     /// Fails like [`Sim::heal`].
     pub async fn outlast_faults(self) -> Outcome {
-        sleep(world().plan.heal_at.saturating_sub(world().now())).await;
+        let world = world();
+        if world.plan.script.steps.is_empty() {
+            sleep(world.plan.heal_at.saturating_sub(world.now())).await;
+        } else {
+            world.wait_until(Nanos::MAX, || world.now() >= world.heal_at()).await;
+        }
         self.heal().await
     }
 

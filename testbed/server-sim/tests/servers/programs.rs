@@ -315,9 +315,8 @@ fn a_stale_member_serves_old_data_and_a_client_keeps_its_timeout() {
 }
 
 #[test]
-fn every_built_in_scenario_without_steps_can_host_a_program() {
-    let mut sources = detcd_scenarios::catalogue::all().expect("they parse");
-    sources.retain(|source| source.scenario.steps.is_empty());
+fn every_built_in_scenario_can_host_a_program() {
+    let sources = detcd_scenarios::catalogue::all().expect("they parse");
     for source in sources.into_iter().step_by(detcd_core::testing::sized(4, 1)) {
         healthy().scenario(&source.scenario.name).run(async |sim| {
             sim.heal().await?;

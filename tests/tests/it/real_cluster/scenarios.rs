@@ -117,6 +117,18 @@ fn steps_grow_a_cluster_and_fill_its_quota_and_one_that_fails_is_reported_with_i
 }
 
 #[test]
+fn a_watch_that_requires_a_leader_ends_without_one() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
+    let directory = tempdir().expect("a directory");
+    let mut command = real(directory.path(), &launch::detcd(), "");
+    let scenario = include_str!("../../../../scenarios/tests/require-leader.toml");
+    fs::write(directory.path().join("t.toml"), scenario).expect("written");
+    result(&mut command, 0);
+}
+
+#[test]
 fn a_run_without_any_of_its_faults_is_inconclusive() {
     if etcd::lacks_linux("`detcd-sim real`") {
         return;

@@ -59,12 +59,13 @@ const CRATES_MAY_USE: [(&str, &[&str]); 21] = [
 ];
 
 /// Further dev-dependencies that a crate may have. One on the crate itself enables a feature for its tests.
-const TESTS_MAY_USE: [(&str, &str); 5] = [
+const TESTS_MAY_USE: [(&str, &str); 6] = [
     ("core", "detcd-core"),
     ("examples", "detcd-core"),
     ("examples", "detcd-server-sim"),
     ("shim", "detcd"),
     ("shim", "detcd-harness"),
+    ("testbed/server-sim", "detcd-programs"),
 ];
 
 /// Libraries for I/O, time or entropy, on which the pure crates must not depend.

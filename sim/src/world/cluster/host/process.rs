@@ -16,6 +16,8 @@ pub(in crate::world) struct Process {
     /// When each incarnation ended, by its number.
     deaths: Vec<u64>,
     pub status: NodeStatus,
+    /// Since when it has taken part without knowing a leader.
+    pub leaderless_since: Option<u64>,
     /// Its store, as its last step left it.
     store: StoreSummary,
     /// Whether it was asked to shut down.
@@ -31,6 +33,7 @@ impl Default for Process {
             boot: 0,
             deaths: vec![0],
             status: asleep(),
+            leaderless_since: None,
             store: StoreSummary::default(),
             is_stopping: false,
             has_disk_failed: false,
@@ -61,7 +64,9 @@ impl Process {
     }
 
     /// Records the status and the store after a step.
-    pub fn record_status(&mut self, status: &NodeStatus, view: &StoreView) {
+    pub fn record_status(&mut self, now: u64, status: &NodeStatus, view: &StoreView) {
+        let is_leaderless = status.leader.0 == 0 && status.phase.takes_part();
+        self.leaderless_since = is_leaderless.then(|| self.leaderless_since.unwrap_or(now));
         self.status = *status;
         self.store = summary(view);
     }
@@ -71,6 +76,7 @@ impl Process {
         self.node = None;
         self.deaths.push(now);
         self.status = asleep();
+        self.leaderless_since = None;
         self.store = StoreSummary::default();
         self.is_stopping = false;
         self.has_disk_failed = false;

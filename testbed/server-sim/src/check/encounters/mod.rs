@@ -3,6 +3,7 @@
 mod calls;
 mod coverage;
 mod leases;
+mod steps;
 mod story;
 mod watches;
 
@@ -17,6 +18,7 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::FaultKind::{self, *};
 
 pub(crate) use self::coverage::Coverage;
+use self::steps::Steps;
 use self::story::Effect;
 use super::leases::Leases;
 use super::served::{Call, Served};
@@ -96,13 +98,14 @@ pub(crate) struct Account {
     pub faults: Vec<Episode>,
     /// How many of those, from the first on, reached the program.
     pub faults_met: usize,
+    pub steps: Steps,
 }
 
 impl Account {
     /// Returns what the faults did to the program, ranked and with the time of each line. It fits on a screen.
     /// `is_left` says whether a fault has remained after shrinking.
     pub fn story(&self, is_left: impl Fn(&Episode) -> bool) -> Vec<(Nanos, String)> {
-        story::rank(&self.effects, is_left)
+        [self.steps.met.clone(), story::rank(&self.effects, is_left)].concat()
     }
 }
 
@@ -243,6 +246,7 @@ impl Encounters {
             coverage: self.coverage(),
             has_early_expiry: self.served.leases.expired.iter().any(|it| it.early_by() >= SECOND),
             effects,
+            steps: Steps::default(),
         }
     }
 }
