@@ -41,6 +41,8 @@ type Status struct {
 	}
 	// Faults has the active faults.
 	Faults []struct{ Kind, Member string }
+	// StepsLeft is the number of the scenario's steps that have not ended.
+	StepsLeft int `json:"steps_left"`
 }
 
 // Inject starts a fault, and returns the names of the affected members.

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -23,13 +24,22 @@ type message struct {
 	ExplainedRun *int `json:"explained_run"`
 }
 
+// AllowInconclusive is an argument of Run that skips an inconclusive test instead of failing it. Only `go test -v` and
+// `go test -json` show that.
+const AllowInconclusive = "--allow-inconclusive"
+
 // Run calls test with a new cluster for each run that `detcd-sim serve` makes with these arguments, such as
 // "--each-call". Without any, there is one run on a healthy cluster.
 //
 // Each run has its own testing.TB, whose cleanups run when it ends. If a run fails, t fails with the log of the run
 // that had the fewest faults, the path of a report, and the command that repeats it.
+//
+// If the runs are inconclusive, for example because they met no fault, t fails with the reason, because `go test`
+// discards all output of a package that passes. See AllowInconclusive.
 func Run(t testing.TB, test func(testing.TB, *Cluster), arguments ...string) {
 	t.Helper()
+	allowsInconclusive := slices.Contains(arguments, AllowInconclusive)
+	arguments = slices.DeleteFunc(slices.Clone(arguments), func(it string) bool { return it == AllowInconclusive })
 	if len(arguments) == 0 {
 		arguments = []string{"healthy"}
 	}
@@ -87,10 +97,10 @@ func Run(t testing.TB, test func(testing.TB, *Cluster), arguments ...string) {
 	}
 	_ = stdin.Close()
 	err := server.Wait()
-	conclude(t, kept, last, stderr.String(), err)
+	conclude(t, kept, last, allowsInconclusive, stderr.String(), err)
 }
 
-func conclude(t testing.TB, kept *trial, result message, stderr string, err error) {
+func conclude(t testing.TB, kept *trial, result message, allowsInconclusive bool, stderr string, err error) {
 	t.Helper()
 	if kept != nil && kept.text() != "" {
 		t.Log("\n" + kept.text())
@@ -102,6 +112,10 @@ func conclude(t testing.TB, kept *trial, result message, stderr string, err erro
 		t.Fatalf("detcd-sim: %v\n%s", err, stderr)
 	case result.Status != 0 || kept != nil && kept.Failed():
 		t.Fatal(result.Summary)
+	case result.Verdict == "inconclusive" && allowsInconclusive:
+		t.Skip(result.Summary)
+	case result.Verdict == "inconclusive":
+		t.Fatalf("%s\nto skip such a test instead, pass detcdtest.AllowInconclusive to Run", result.Summary)
 	default:
 		t.Log(result.Summary)
 	}

@@ -5,10 +5,12 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // outcome calls Run with a testing.TB whose failure does not fail t.
@@ -57,6 +59,7 @@ func TestABlindRetryFailsWithAReportAndACommandThatRepeatsIt(t *testing.T) {
 
 func TestFaultsAreInjectedOnDemand(t *testing.T) {
 	Run(t, func(t testing.TB, cluster *Cluster) {
+		retry(cluster, "range")
 		members := cluster.Inject(Fault{Kind: "crash", Place: "m2", Duration: "1m"})
 		if status := cluster.Status(); !slices.Equal(members, []string{"m2"}) || status.Faults[0].Member != "m2" {
 			t.Fatal(members, status)
@@ -66,6 +69,28 @@ func TestFaultsAreInjectedOnDemand(t *testing.T) {
 			t.Fatal(status)
 		}
 	})
+}
+
+func TestAnInconclusiveTestThatIsAllowedIsSkipped(t *testing.T) {
+	if result := outcome(t, func(testing.TB, *Cluster) {}, "clients", AllowInconclusive); !result.Skipped() {
+		t.Fatal(result.text())
+	}
+}
+
+func TestATestCanWaitForTheSteps(t *testing.T) {
+	scenario := filepath.Join(t.TempDir(), "x.toml")
+	if err := os.WriteFile(scenario, []byte("name = 'x'\nnodes = 1\nsteps = ['sleep 200ms', 'del k']"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	Run(t, func(t testing.TB, cluster *Cluster) {
+		retry(cluster, "put")
+		for cluster.Status().StepsLeft > 0 {
+			time.Sleep(10 * time.Millisecond)
+		}
+		if found := retry(cluster, "range"); strings.Contains(found, "kvs") {
+			t.Fatal(found)
+		}
+	}, scenario)
 }
 
 func TestSetupGetsNoFaults(t *testing.T) {
@@ -95,13 +120,14 @@ func TestEachWayOfEndingIsReported(t *testing.T) {
 		fails               bool
 		test                func(testing.TB, *Cluster)
 	}{
-		{"clients", "inconclusive: the program made no call", false, idle},
-		{"clients --deny-inconclusive", "inconclusive", true, idle},
+		{"clients", "inconclusive: the program made no call", true, idle},
+		{"clients --allow-inconclusive", "inconclusive: the program made no call", false, idle},
+		{"clients --allow-inconclusive --deny-inconclusive", "inconclusive", true, idle},
 		{"--no-such-flag", "--no-such-flag", true, idle},
 		{"healthy --timeout 1s", "the command hangs", true, func(t testing.TB, _ *Cluster) { <-t.Context().Done() }},
 		{"healthy", "panic: boom", true, func(testing.TB, *Cluster) { panic("boom") }},
 		{"healthy", "`crash`", true, func(_ testing.TB, cluster *Cluster) { cluster.Inject(Fault{Kind: "crsh"}) }},
-		{"--each-call", "inconclusive: the test has skipped itself (runs: 2,", false, func(t testing.TB, cluster *Cluster) {
+		{"--each-call", "inconclusive: the test has skipped itself (runs: 2,", true, func(t testing.TB, cluster *Cluster) {
 			retry(cluster, "range")
 			if runs++; runs > 1 {
 				t.Skip()

@@ -37,7 +37,7 @@ class Cluster:
         self._call("POST", "/begin")
 
     def status(self) -> dict[str, Any]:
-        """Returns `time_ms`, `leader`, `members` and the active `faults`."""
+        """Returns `time_ms`, `leader`, `members`, the active `faults` and `steps_left`."""
         return self._call("GET", "/status")
 
     def _call(self, method: str, path: str, body: object = None) -> dict[str, Any]:

@@ -4,11 +4,11 @@ import contextlib
 import os
 import signal
 import threading
-import warnings
 from collections.abc import Generator, Iterator
 
 import pytest
 from _pytest.runner import runtestprotocol
+from _pytest.terminal import TerminalReporter
 
 from .cluster import Cluster, FaultError
 from .server import Server
@@ -16,6 +16,14 @@ from .server import Server
 RUN = pytest.StashKey[tuple[Server, Cluster]]()
 #: Why a test has no cluster.
 ERROR = pytest.StashKey[str]()
+#: The attribute of a report that has the server's summary, if a test that has not failed needs one.
+SUMMARY = "detcd_summary"
+INCONCLUSIVE = "inconclusive"
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    text = "fail each test with the fixture `detcd` that is inconclusive, for example because it met no fault"
+    parser.getgroup("detcd").addoption("--deny-inconclusive", action="store_true", help=text)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -50,7 +58,10 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     marker = item.get_closest_marker("detcd")
     path = os.path.relpath(item.path, item.config.invocation_params.dir)
     label = ["pytest", "::".join([path, *item.nodeid.split("::")[1:]])]
-    server = Server([str(flag) for flag in marker and marker.args or ["healthy"]], label)
+    flags = [str(flag) for flag in marker and marker.args or ["healthy"]]
+    if item.config.getoption("deny_inconclusive") and "--deny-inconclusive" not in flags:
+        flags.append("--deny-inconclusive")
+    server = Server(flags, label)
     if marker and marker.kwargs:
         item.stash[ERROR] = 'the marker `detcd` takes the arguments of `detcd-sim serve`, such as "--each-call"'
     reports = run_once(item) if ERROR in item.stash else run_all(item, server)
@@ -117,7 +128,7 @@ def run_all(item: pytest.Item, server: Server) -> list[pytest.TestReport]:
 
 
 def explain(item: pytest.Item, server: Server, reports: list[pytest.TestReport]) -> None:
-    """Adds the server's summary to a failure, or turns it into a failure or a warning."""
+    """Adds the server's summary to a failure, or turns it into a failure, an inconclusive outcome or a note."""
     result = server.result
     failure = next(filter(has_failed, reports), None)
     if not result:
@@ -127,10 +138,30 @@ def explain(item: pytest.Item, server: Server, reports: list[pytest.TestReport])
     elif result["status"] != 0:
         reports[-2].outcome, reports[-2].longrepr = "failed", result["summary"]
     elif result["verdict"] != "ok" or result.get("untested") or any(run["report"] for run in result["runs"]):
-        warning = pytest.PytestWarning(f"detcd: {result['summary']}")
-        message = warnings.WarningMessage(warning, type(warning), str(item.path), (item.location[1] or 0) + 1)
-        arguments = {"warning_message": message, "when": "runtest", "nodeid": item.nodeid, "location": None}
-        item.ihook.pytest_warning_recorded.call_historic(kwargs=arguments)
+        call = reports[-2]
+        # The attributes of a report also reach the controller of pytest-xdist.
+        vars(call)[SUMMARY] = result["summary"]
+        if result["verdict"] == INCONCLUSIVE and call.passed:
+            # JUnit XML and other plugins know only three outcomes.
+            call.outcome = "skipped"
+            call.longrepr = (str(item.path), (item.location[1] or 0) + 1, result["summary"])
+            vars(call).pop("wasxfail", None)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_report_teststatus(report: pytest.TestReport | pytest.CollectReport) -> tuple[str, str, str] | None:
+    if report.skipped and hasattr(report, SUMMARY):
+        return INCONCLUSIVE, "I", INCONCLUSIVE.upper()
+    return None
+
+
+def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:
+    """Says why tests were inconclusive, and what those that passed have not tested. No warning filter can hide that."""
+    reports = [report for reports in terminalreporter.stats.values() for report in reports if hasattr(report, SUMMARY)]
+    if reports:
+        terminalreporter.section("detcd", yellow=True)
+    for report in reports:
+        terminalreporter.line(f"{report.nodeid}: {getattr(report, SUMMARY)}")
 
 
 @pytest.hookimpl(wrapper=True, trylast=True)

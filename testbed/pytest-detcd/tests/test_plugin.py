@@ -107,6 +107,7 @@ def test_keywords(): pass
 def test_faults_are_injected_on_demand(run):
     run("""
 def test_crash(detcd):
+    call("range")
     assert len(detcd.endpoints) == 3 and detcd.seed == 0
     assert detcd.fault("crash", "m2", duration_ms="1m") == ["m2"]
     assert detcd.status()["faults"] == [{"kind": "crash", "member": "m2"}]
@@ -144,6 +145,29 @@ def test_known_bug():
     call("put")
     assert version() == "1"
 """)
-    result.assert_outcomes(passed=1, failed=2, errors=1, skipped=2, xfailed=1, warnings=1)
-    for line in ["*--no-such-flag*", "*the command hangs*", "*detcd: inconclusive: the program made no call*"]:
+    result.assert_outcomes(failed=2, errors=1, skipped=2, xfailed=1)
+    for line in ["*--no-such-flag*", "*the command hangs*", "*: inconclusive: the program made no call*"]:
         result.stdout.fnmatch_lines([line])
+
+
+def test_an_inconclusive_test_never_shows_as_passed_and_one_flag_fails_it(run, pytester):
+    source = """
+@pytest.mark.detcd("clients")
+def test_short(): pass
+
+@pytest.mark.detcd("--each-call", "--max-runs=1")
+def test_partly():
+    call("put")
+"""
+    result = run(source, "-q", "-p", "no:warnings", "--junitxml=junit.xml")
+    assert result.ret == 0
+    result.stdout.fnmatch_lines(
+        [
+            "I. *",
+            "*::test_short: inconclusive: the program made no call*",
+            "*::test_partly: ok *not tested: *",
+            "1 passed, 1 inconclusive in *",
+        ]
+    )
+    assert re.search('<skipped [^>]*message="inconclusive: the program', (pytester.path / "junit.xml").read_text())
+    run(source, "--deny-inconclusive").assert_outcomes(passed=1, failed=1)
