@@ -66,6 +66,11 @@ section_thorough() {
     DETCD_THOROUGH=1 run_tests 'detcd-core detcd-sim detcd-scenarios detcd-replay detcd-server-sim detcd-examples'
 }
 
+# Each kind of fault at each of its levels: that clients see the same, and that a fault which does nothing never counts.
+section_conformance() {
+    DETCD_THOROUGH=1 run_tests detcd-tests conformance::
+}
+
 # Whole servers in simulation, each seed twice to check determinism.
 section_servers() {
     programs

@@ -14,7 +14,8 @@ inputs_of() {
         catalogue) pathspecs=("${simulator[@]}") ;;
         mixed) pathspecs=("${simulator[@]}" testbed/mixed clippy.toml rustfmt.toml) ;;
         zoo | servers | real | power | differential | formats | shapes | speed | upgrade | libraries | services | \
-            archives | integrations | console | fuzz | docs | fidelity | incidents | pages | diagnosis | peaks)
+            archives | integrations | console | fuzz | docs | fidelity | incidents | pages | diagnosis | peaks | \
+            conformance)
             pathspecs=("${programs[@]}")
             ;;
         alerts | api | arm64 | macos | madsim | types) pathspecs=("${programs[@]}" packaging clippy.toml) ;;

@@ -69,7 +69,7 @@ pub struct Observed {
 }
 
 /// What the warning of a history starts with if its check was inconclusive.
-const NOT_JUDGED: &str = "not judged";
+const INCONCLUSIVE: &str = "inconclusive";
 
 impl Observed {
     fn of(RunSelector { what, from, private_key, .. }: &RunSelector) -> Result<Observed, UsageError> {
@@ -83,7 +83,7 @@ impl Observed {
     pub fn of_history(title: String, mut history: History) -> Observed {
         history.lines.truncate(history.proof_length());
         let History { lines, ending, checked } = history;
-        let inconclusive = checked.detail.filter(|_| ending.is_none()).map(|why| format!("{NOT_JUDGED}: {why}"));
+        let inconclusive = checked.detail.filter(|_| ending.is_none()).map(|why| format!("{INCONCLUSIVE}: {why}"));
         let warning = inconclusive.or(checked.by_key.map(|why| format!("checked key by key, because {why}")));
         let finding = ending.as_ref().map(|_| checked.finding);
         Observed { title, lines, ending, finding, warning, ..Observed::default() }
@@ -182,7 +182,7 @@ impl Origin {
     pub fn said(&self, ending: Option<&Ending>) -> String {
         match (ending, self) {
             (Some(ending), _) => runner::describe(ending),
-            (None, _) if self.warning().is_some_and(|it| it.starts_with(NOT_JUDGED)) => NOT_JUDGED.into(),
+            (None, _) if self.warning().is_some_and(|it| it.starts_with(INCONCLUSIVE)) => INCONCLUSIVE.into(),
             (None, Origin::Simulated(_) | Origin::Observed(_)) => "all invariants held".into(),
             (None, Origin::Flight(_)) => "no member panicked or halted".into(),
         }

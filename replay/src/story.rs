@@ -8,7 +8,6 @@ use detcd_core::Note;
 use detcd_sim::check::{self, Finding};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
-use detcd_sim::scenario::FaultKind;
 
 use self::related::Related;
 use crate::flow::{Flow, Wanted};
@@ -117,11 +116,6 @@ fn wanted(finding: &Finding, named: &BTreeSet<Subject>) -> Wanted {
     wanted
 }
 
-fn ends_with_restart(kind: FaultKind) -> bool {
-    use FaultKind::{Crash, NewAddress, PowerLoss, Restart, Wipe};
-    matches!(kind, Crash | NewAddress | PowerLoss | Restart | Wipe) || kind.damage().is_some()
-}
-
 fn context(line: &TraceLine) -> Option<String> {
     let is_detail = |part: &str| {
         ["disk ", "sends ", "ends stream", "answers call", "VIOLATION"].iter().any(|it| part.starts_with(it))
@@ -130,7 +124,7 @@ fn context(line: &TraceLine) -> Option<String> {
         |part: &&str| line.facts.kind == "fault" && !is_detail(part) || CHANGES.iter().any(|word| part.contains(word));
     let is_noop = ["which changes nothing", "it had no effect"].iter().any(|end| line.text.ends_with(end));
     // Omit the end of a fault that restarts the member, because the restart has a row of its own.
-    let is_restart = line.facts.fault.is_some_and(|(_, kind, is_on)| !is_on && ends_with_restart(kind));
+    let is_restart = line.facts.fault.is_some_and(|(_, kind, is_on)| !is_on && kind.stops_members());
     (changes_cluster(line) && !is_restart && !is_noop && !line.text.starts_with("HEALED"))
         .then(|| line.text.split("; ").filter(counts).collect::<Vec<_>>().join("; "))
 }

@@ -46,6 +46,11 @@ impl Clock {
         wait.saturating_add(self.base_true)
     }
 
+    /// Returns how many nanoseconds the clock advances per million nanoseconds of true time.
+    pub fn rate_ppm(&self) -> u64 {
+        self.rate_ppm
+    }
+
     /// Jumps ahead by `ahead_ns` at `now`.
     pub fn step(&mut self, now: u64, ahead_ns: u64) {
         *self = Clock::new(now, self.local(now).as_nanos() + ahead_ns, self.rate_ppm);

@@ -3,12 +3,12 @@
 use detcd_core::effect::FileName;
 use detcd_core::{DiskAction, DiskError};
 
-use crate::disk::{Completion, Damage, Disk, WalReader};
-use crate::faults::Episode;
+use crate::disk::{Completion, Damage, Disk, Durable, Failing, WalReader};
+use crate::faults::{Episode, Hits, Strike};
 use crate::machine::MachineId;
 use crate::plan::DiskOdds;
 use crate::prng::{Domain, Position, Prng, below, nth, permille};
-use crate::scenario::FaultKind;
+use crate::scenario::{FaultKind, Variant};
 
 /// A simulated disk together with its latency model and fault state.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub struct Drive {
     pub met: Met,
 }
 
-/// Counters of disk activity, which show whether a disk fault had any effect.
+/// Counters of disk activity.
 #[derive(Debug, Default)]
 pub struct Met {
     /// All actions.
@@ -47,19 +47,8 @@ pub struct Met {
     pub refusals: u64,
     /// I/O errors.
     pub errors: u64,
-}
-
-impl Met {
-    /// Returns the counter that grows when a fault of this kind has an effect, if it is a fault of the drive.
-    pub fn hits_of(&self, kind: FaultKind) -> Option<u64> {
-        match kind {
-            FaultKind::SlowDisk | FaultKind::DiskStall => Some(self.actions),
-            FaultKind::SyncStall | FaultKind::SyncIgnored => Some(self.syncs),
-            FaultKind::NoSpace => Some(self.refusals),
-            FaultKind::WriteError | FaultKind::SyncError => Some(self.errors),
-            _ => None,
-        }
-    }
+    /// The effects of faults.
+    pub hits: Hits,
 }
 
 /// The corruption that was injected into a disk, and how the member reacted to it.
@@ -71,6 +60,8 @@ pub(crate) struct Damages {
     boot: Option<u32>,
     /// Whether the disk was wiped.
     pub is_emptied: bool,
+    /// Whether nobody replaces a member that halts on its wiped disk.
+    pub stays_down: bool,
     /// Whether the member may lack data, because it has not reached the phase `Serving` since the corruption.
     pub may_lack: bool,
     /// The reason with which the member refuses to start, if it does.
@@ -114,6 +105,12 @@ impl Drive {
         self.met.syncs += u64::from(is_sync);
         self.met.refusals += u64::from(matches!(done.reply, Err(DiskError::NoSpace)));
         self.met.errors += u64::from(matches!(done.reply, Err(DiskError::Io(_))));
+        match (&done.reply, &done.durable) {
+            (Err(DiskError::NoSpace), _) => self.met.hits.record(FaultKind::NoSpace),
+            (_, Some(Durable::Dropped { .. })) if is_sync => self.met.hits.record(FaultKind::SyncError),
+            (_, Some(Durable::Dropped { .. })) => self.met.hits.record(FaultKind::WriteError),
+            _ => {}
+        }
         let ms = now / 1_000_000;
         let position = self.position.next(ms);
         let draw = prng.draw(Domain::Disk, &[machine.word(), u64::from(is_sync), ms, position]);
@@ -127,7 +124,11 @@ impl Drive {
             let delays = self.sync_delays.iter().map(|(delay_ns, until)| until.saturating_sub(now).min(*delay_ns));
             takes_ns += delays.max().unwrap_or(0);
         }
+        if takes_ns > usually_ns {
+            self.met.hits.record(FaultKind::SlowDisk);
+        }
         if is_sync && self.next_sync_until > now {
+            self.met.hits.record(FaultKind::SyncStall);
             takes_ns += self.next_sync_until - now;
             self.next_sync_until = 0;
         }
@@ -137,6 +138,46 @@ impl Drive {
     /// Returns the end of the stall, if the disk is stalled at `now`.
     pub fn stalls(&self, now: u64) -> Option<u64> {
         (self.stalled_until > now).then_some(self.stalled_until)
+    }
+
+    /// Like [`Drive::stalls`], for an action that would complete now. It counts as an effect of the stall.
+    pub fn holds_back(&mut self, now: u64) -> Option<u64> {
+        let until = self.stalls(now)?;
+        self.met.hits.record(FaultKind::DiskStall);
+        Some(until)
+    }
+
+    /// Applies a strike whose victim is the disk. Both simulated levels do that here.
+    pub fn apply(&mut self, strike: &Strike) {
+        let fault = &strike.fault;
+        match fault.kind {
+            FaultKind::SlowDisk => self.slow_down_by(fault),
+            FaultKind::DiskStall => self.stall(fault.end),
+            FaultKind::SyncStall => self.hold_next_sync(fault.end),
+            FaultKind::SyncIgnored => self.disk.ignore_syncs(),
+            FaultKind::NoSpace => {
+                self.no_space += 1;
+                self.disk.fill(strike.variant == Some(Variant::Reusable));
+            }
+            FaultKind::WriteError | FaultKind::SyncError => {
+                let is_sync = fault.kind == FaultKind::SyncError;
+                self.disk.fail_next(Some(Failing { is_sync, reverts: strike.variant == Some(Variant::Reverted) }));
+            }
+            kind => unreachable!("{} does not strike a disk", kind.name()),
+        }
+    }
+
+    /// Reverts a strike of this kind. `is_last` says that no other one is active on this disk.
+    pub fn revert(&mut self, kind: FaultKind, now: u64, is_last: bool) {
+        match kind {
+            FaultKind::SlowDisk => self.speed_up(now),
+            FaultKind::SyncStall => self.hold_next_sync(0),
+            FaultKind::SyncIgnored if is_last => self.disk.flush_cache(),
+            FaultKind::NoSpace => self.no_space -= 1,
+            FaultKind::WriteError | FaultKind::SyncError => _ = self.disk.fail_next(None),
+            FaultKind::DiskStall | FaultKind::SyncIgnored => {}
+            kind => unreachable!("{} does not strike a disk", kind.name()),
+        }
     }
 
     /// Stalls the disk: no action completes before `until`.
@@ -174,7 +215,19 @@ impl Drive {
     /// Corrupts the disk after the member's incarnation `boot`. Returns a description, or `None` if there was no
     /// suitable data to corrupt.
     pub fn suffer(&mut self, damage: Damage, draw: u64, boot: u32) -> Option<String> {
-        let damaged = self.disk.damage(damage, draw)?;
+        self.suffer_as(damage, None, draw, boot)
+    }
+
+    /// Like [`Drive::suffer`], with the variant of a fault.
+    pub(crate) fn suffer_as(
+        &mut self,
+        damage: Damage,
+        variant: Option<Variant>,
+        draw: u64,
+        boot: u32,
+    ) -> Option<String> {
+        let damaged = self.disk.damage_as(damage, variant, draw)?;
+        self.damages.stays_down |= variant == Some(Variant::StaysDown);
         self.damages.files.extend(damaged.files);
         self.damages.is_emptied |= damage == Damage::Everything;
         (self.damages.boot, self.damages.may_lack) = (Some(boot), true);

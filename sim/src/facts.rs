@@ -16,7 +16,7 @@ use crate::disk::{LostChange, WalRecord, written_records};
 use crate::history::{HistoryEvent, OpId};
 use crate::machine::MachineId;
 use crate::members::Members;
-use crate::scenario::FaultKind;
+use crate::scenario::{FaultKind, Variant};
 use crate::tag;
 
 /// The names of the kinds of events, each with the tags that identify such events in the digest.
@@ -84,6 +84,8 @@ pub struct Facts {
     pub lost: Vec<MachineId>,
     /// Set if a fault starts or ends: an index that both events share, the kind, and whether the fault is now active.
     pub fault: Option<(usize, FaultKind, bool)>,
+    /// The variant of a fault that starts.
+    pub variant: Option<Variant>,
     /// The ID of the Lock or Election service call that this event starts, answers or creates a watcher for.
     pub conversation: Option<u64>,
     /// The machines whose members crashed or stopped.

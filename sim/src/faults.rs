@@ -7,18 +7,26 @@
 //! 4. A runner applies and reverts the strikes; for a partition, with
 //!    [`Network::set_cut`](crate::network::Network::set_cut). The runner of the core level is
 //!    `world/faults/nemesis.rs`. The others use the schedule through a [`Driver`].
+//! 5. When a strike ends, the schedule asks the runner whether it has had an effect. Only then does it count.
 
+mod cluster_view;
 mod deviation;
 mod driver;
+mod effects;
 mod partition;
 mod schedule;
+mod strike;
 pub(crate) mod swarm;
 mod targets;
 
+pub use cluster_view::ClusterView;
 #[doc(hidden)]
 pub use deviation::Deviation;
 pub use driver::{Change, Driver};
-pub use schedule::{Action, ClusterView, Schedule, Strike, Timer};
+#[doc(hidden)]
+pub use effects::Hits;
+pub use schedule::{Action, Schedule, Timer};
+pub use strike::Strike;
 pub use targets::Links;
 
 use crate::history::MS;

@@ -68,7 +68,10 @@ pub mod steps;
 pub mod tag;
 mod terse;
 #[doc(hidden)]
+pub mod tested;
+#[doc(hidden)]
 pub mod trail;
+mod variant;
 #[doc(hidden)]
 pub mod workload;
 mod world;

@@ -6,6 +6,7 @@ pub use topology::Topology;
 
 use crate::machine::MachineId;
 use crate::prng::{Domain, Position, Prng, below, nth, permille};
+use crate::scenario::FaultKind;
 
 /// A duplicate arrives after the original by at most this multiple of the original's latency.
 const DUPLICATE_DELAY_FACTOR: u64 = 100;
@@ -79,6 +80,15 @@ pub struct Network {
     positions: Vec<Position>,
     /// For each link, what the active `loss` and `delay` faults add.
     impairments: Vec<Impairment>,
+    hits: Vec<LinkHits>,
+}
+
+/// How many messages on a link have met a fault.
+#[derive(Clone, Copy, Debug, Default)]
+struct LinkHits {
+    blocked: u64,
+    lost: u64,
+    delayed: u64,
 }
 
 /// Additional loss and latency on a link.
@@ -109,6 +119,7 @@ impl Network {
             cuts: vec![0; machines * machines],
             positions: vec![Position::default(); machines * machines],
             impairments: vec![Impairment::default(); machines * machines],
+            hits: vec![LinkHits::default(); machines * machines],
         }
     }
 
@@ -133,6 +144,8 @@ impl Network {
         let lost = permille(nth(draw, 3), self.odds[link].loss_permille + self.impairments[link].loss_permille);
         let doubled = permille(nth(draw, 4), self.odds[link].duplicate_permille);
         let extra = below(nth(draw, 5), self.impairments[link].delay_ns);
+        self.hits[link].lost += u64::from(lost && !permille(nth(draw, 3), self.odds[link].loss_permille));
+        self.hits[link].delayed += u64::from(extra > 0 && !lost);
         (MessageFate { lost, doubled, delay_ns: self.odds[link].delay_ns(draw) + extra }, position)
     }
 
@@ -181,6 +194,24 @@ impl Network {
     /// Returns whether the link from `from` to `to` is currently cut.
     pub fn is_cut(&self, from: MachineId, to: MachineId) -> bool {
         self.cuts[self.link(from, to)] > 0
+    }
+
+    /// Like [`Network::is_cut`], for a message that is on its way. It counts as an effect of the cut.
+    pub fn blocks(&mut self, from: MachineId, to: MachineId) -> bool {
+        let link = self.link(from, to);
+        self.hits[link].blocked += u64::from(self.cuts[link] > 0);
+        self.cuts[link] > 0
+    }
+
+    /// Returns how many messages from `from` to `to` have met a fault of this kind.
+    pub fn hits(&self, kind: FaultKind, from: MachineId, to: MachineId) -> u64 {
+        let hits = self.hits[self.link(from, to)];
+        match kind {
+            FaultKind::Loss => hits.lost,
+            FaultKind::Delay => hits.delayed,
+            _ if kind.cuts_links() => hits.blocked,
+            _ => 0,
+        }
     }
 
     /// Returns whether the link from `from` to `to` is neither cut nor much lossier than the rest of the network.

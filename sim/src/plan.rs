@@ -81,6 +81,9 @@ pub struct Plan {
     /// The value of `phases.exact_faults`.
     #[doc(hidden)]
     pub has_exact_faults: bool,
+    /// The value of `phases.inert_faults`.
+    #[doc(hidden)]
+    pub has_inert_faults: bool,
     /// The names of the machines in each rack.
     pub racks: BTreeMap<String, Vec<String>>,
     /// The client operations, sorted by start time.
@@ -252,6 +255,7 @@ impl Plan {
             faults,
             templates: specs,
             has_exact_faults: settled.phases.exact_faults == Some(true),
+            has_inert_faults: settled.phases.inert_faults == Some(true),
             racks,
             ops,
             script,

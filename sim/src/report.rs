@@ -15,6 +15,7 @@ use crate::machine::MachineId;
 pub use crate::network::MessageFate;
 use crate::options::Moment;
 use crate::scenario::{Expect, Scenario, Span};
+use crate::tested::Tested;
 use crate::trail::DigestTrail;
 
 /// Whether a run passed.
@@ -130,10 +131,13 @@ pub struct RunReport {
     pub states: BTreeMap<StateId, u64>,
     /// The `[expect]` conditions of the scenario that the run did not meet.
     pub shortfalls: Vec<String>,
-    /// Why the run has not tested upper bounds of `[expect]`. A run is valid if this and `shortfalls` are empty.
+    /// Why the run has not tested upper bounds of `[expect]`.
     pub untested: Vec<String>,
     /// What the run did instead of what its scenario says.
     pub warnings: Vec<String>,
+    /// The facts behind [`RunReport::why_inconclusive`] and [`RunReport::not_tested`].
+    #[doc(hidden)]
+    pub tested: Tested,
     /// Set, with the reason, if the run ended without converging because quorum was permanently lost. That is not a
     /// violation, as no correct system could have made progress.
     pub entitled: Option<String>,
@@ -151,7 +155,7 @@ pub struct RunReport {
 impl RunReport {
     /// Like [`RunReport::checked_against`], but also says where the load or the faults differed from `scenario`.
     #[doc(hidden)]
-    pub fn compared_with(mut self, scenario: &Scenario, mut deviations: Vec<Deviation>) -> RunReport {
+    pub fn compared_with(mut self, scenario: &Scenario, deviations: Vec<Deviation>) -> RunReport {
         // A violation cuts the plan short, and so does the shrinker.
         let has_whole_plan = self.verdict == Verdict::Ok && scenario.only.is_none();
         self = self.checked_against(&scenario.expect);
@@ -159,9 +163,22 @@ impl RunReport {
             self.warnings
                 .push(format!("line {}: `{}` has no `expect`, and got \"{}\"", step.line, step.step, step.result));
         }
-        if !has_whole_plan {
-            return self;
+        if has_whole_plan {
+            self.add_deviations(scenario, deviations);
         }
+        self.tested = Tested {
+            // Even without a workload, the final probes are calls.
+            has_calls: true,
+            expects_faults: scenario.expects_faults(),
+            faults_met: self.fault_count(),
+            shortfalls: self.shortfalls.clone(),
+            untested_bounds: self.untested.clone(),
+            ..self.tested
+        };
+        self
+    }
+
+    fn add_deviations(&mut self, scenario: &Scenario, mut deviations: Vec<Deviation>) {
         let Impact { unsent, planned, .. } = self.impact;
         if unsent > 0 && (scenario.workload.is_some() || !scenario.swarm) {
             self.warnings.push(format!(
@@ -183,6 +200,7 @@ impl RunReport {
         // The faults that a swarm has drawn are not the author's.
         if scenario.faults.is_some() || !scenario.swarm {
             for Deviation { text, is_omission, .. } in deviations {
+                self.tested.unmet.extend(is_omission.then(|| text.clone()));
                 if is_omission && has_bounds {
                     self.untested.push(format!("the bounds are untested, because {text}"));
                 } else {
@@ -190,7 +208,16 @@ impl RunReport {
                 }
             }
         }
-        self
+    }
+
+    /// Returns why a run without a violation has tested too little to be called `ok`, if it has.
+    pub fn why_inconclusive(&self) -> Option<String> {
+        if self.verdict == Verdict::Ok { self.tested.why_inconclusive() } else { None }
+    }
+
+    /// Lists what the scenario asks for, and the run has not tested.
+    pub fn not_tested(&self) -> Vec<String> {
+        self.tested.not_tested()
     }
 
     /// Compares a finished run with `expect`: sets its shortfalls and its untested bounds, and fails it if it exceeds

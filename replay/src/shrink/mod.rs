@@ -209,8 +209,10 @@ fn legend(case: &Case) -> String {
     let plan = case.plan();
     let ops =
         plan.ops.iter().map(|op| (op.at, format!("operation {}, client {}: {}", op.id, op.client, planned(op.kind))));
+    let schedule = plan.fault_schedule();
     let faults = plan.faults.iter().map(|fault| {
-        let (kind, place) = (fault.kind.name(), String::from(plan.templates[fault.template()].place.clone()));
+        let kind = format!("{}{}", fault.kind.name(), fault.kind.spell_variant(schedule.planned_variant(fault)));
+        let place = String::from(plan.templates[fault.template()].place.clone());
         (fault.start, format!("fault {}: {kind} ({place}) until {} ms", fault.id, fault.end / MS))
     });
     let mut steps: Vec<_> = ops.chain(faults).collect();

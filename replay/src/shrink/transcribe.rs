@@ -187,7 +187,8 @@ impl Transcript {
                 Some(_) => format!(" by {}", fault.strength),
                 None => String::new(),
             };
-            vec![format!("{verb}{place}{strength}")]
+            let variant = kind.spell_variant(line.facts.variant);
+            vec![format!("{verb}{place}{variant}{strength}")]
         };
         let is_awaited = kind == FaultKind::Restart;
         let steps = actions.into_iter().map(|action| self.push(line.at, action, is_awaited)).collect();

@@ -291,5 +291,5 @@ fn the_views_show_a_history_up_to_its_violation() {
     }
     shows(&["report", "--html", path(&html)], &["8 events", "violated"]);
     fs::write(&file, r#"{"format":"detcd-history","version":1,"members":[7]}"#).expect("written");
-    shows(&["explain"], &["not judged"]);
+    shows(&["explain"], &["inconclusive"]);
 }

@@ -14,7 +14,7 @@ use crate::campaign::signature::grouped_by;
 use crate::campaign::summary::{AtLeast, Summary};
 use crate::coverage_marks;
 
-/// A campaign is inconclusive if fewer than this percentage of a scenario's runs met its `[expect]` section.
+/// A campaign is inconclusive if fewer than this percentage of a scenario's runs are conclusive.
 const COUNTING_PERCENT_MIN: u64 = 50;
 
 /// The exit status of an inconclusive campaign: it found no failure, but did too little work or did not report the
@@ -56,8 +56,8 @@ pub struct Aggregate {
     summary: Summary,
     marks: BTreeMap<String, u64>,
     groups: BTreeMap<String, Group>,
-    /// By scenario and kind of reason, the number of runs that are not valid, and the reason of the first.
-    invalid: BTreeMap<(String, String), (u64, String)>,
+    /// By scenario and kind of reason, the number of inconclusive runs, and the reason of the first.
+    inconclusive: BTreeMap<(String, String), (u64, String)>,
     lacking: Vec<String>,
     notes: Vec<String>,
 }
@@ -71,9 +71,9 @@ impl Aggregate {
     /// Adds a run that was executed by a build of `commit`. Returns true if it failed with a signature not seen before.
     pub fn add(&mut self, record: &RunRecord, commit: &Commit) -> bool {
         self.summary.add(&record.row, record.is_valid());
-        for why in record.invalid_because() {
+        if let Some(why) = record.why_inconclusive() {
             let first = format!("seed {}: {why}", record.row.seed);
-            self.invalid.entry((record.row.scenario.clone(), kind_of_reason(&why))).or_insert((0, first)).0 += 1;
+            self.inconclusive.entry((record.row.scenario.clone(), kind_of_reason(&why))).or_insert((0, first)).0 += 1;
         }
         if let Some(measured) = &record.measured {
             self.summary.add_impact(&record.row.scenario, &measured.impact);
@@ -128,11 +128,11 @@ impl Aggregate {
     }
 
     /// Marks the campaign as inconclusive if it has no runs, if a total is below its minimum in `wanted`, or if fewer
-    /// than half of a scenario's runs met the scenario's `[expect]` section.
+    /// than half of a scenario's runs are conclusive.
     pub fn check_minimums(&mut self, wanted: &[AtLeast]) {
         for (scenario, runs, counting) in self.summary.counting() {
             if counting * 100 < runs * COUNTING_PERCENT_MIN {
-                self.lacking.push(format!("only {counting} of {runs} runs of {scenario} met its [expect] section"));
+                self.lacking.push(format!("only {counting} of {runs} runs of {scenario} have tested enough"));
             }
         }
         if self.summary.runs() == 0 {
@@ -196,9 +196,9 @@ impl Aggregate {
     }
 
     fn findings(&self, is_full: bool) -> String {
-        let mut text = String::from(if self.invalid.is_empty() { "" } else { "\n" });
-        for ((scenario, _), (count, first)) in &self.invalid {
-            text.push_str(&format!("not valid: {count} x {scenario}, such as {first}\n"));
+        let mut text = String::from(if self.inconclusive.is_empty() { "" } else { "\n" });
+        for ((scenario, _), (count, first)) in &self.inconclusive {
+            text.push_str(&format!("inconclusive: {count} x {scenario}, such as {first}\n"));
         }
         for group in self.groups().into_iter().filter(|group| is_full || group.count > 1) {
             let Group { signature, count, commit, scenario, seed, events, .. } = group;
@@ -212,7 +212,7 @@ impl Aggregate {
             }
         }
         for what in &self.lacking {
-            text.push_str(&format!("\nnot enough: {what}\n"));
+            text.push_str(&format!("\ninconclusive: {what}\n"));
         }
         for what in &self.notes {
             text.push_str(&format!("\nnote: {what}\n"));

@@ -6,6 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::OnceLock;
 
+use detcd_sim::tested::Tested;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -162,18 +163,30 @@ impl RunRecord {
         }
     }
 
-    /// Returns whether the run has met the minimums of `[expect]`, and has tested its upper bounds.
+    /// Returns whether the run has tested something, has met the minimums of `[expect]`, and has tested its bounds.
     pub fn is_valid(&self) -> bool {
-        self.shortfalls.is_empty() && self.measured.as_ref().is_none_or(|measured| measured.untested.is_empty())
+        self.lack().is_none()
     }
 
-    /// Returns why a run that has not failed is not valid.
-    pub(crate) fn invalid_because(&self) -> Vec<String> {
-        if self.row.verdict != Verdict::Ok {
-            return Vec::new();
-        }
-        let shortfalls = self.shortfalls.iter().map(|what| format!("it did not meet [expect]: it has {what}"));
-        shortfalls.chain(self.measured.iter().flat_map(|measured| measured.untested.clone())).collect()
+    /// Returns why the run has tested too little. Older builds stored the facts for that, but not the reason.
+    fn lack(&self) -> Option<String> {
+        let measured = self.measured.as_ref();
+        let untested_bounds = measured.map(|it| it.untested.clone()).unwrap_or_default();
+        let stored =
+            Tested { has_calls: true, shortfalls: self.shortfalls.clone(), untested_bounds, ..Tested::default() };
+        measured.and_then(|it| it.inconclusive.clone()).or_else(|| stored.why_inconclusive())
+    }
+
+    /// Returns why a run that has not failed is inconclusive, if it is.
+    pub(crate) fn why_inconclusive(&self) -> Option<String> {
+        if self.row.verdict == Verdict::Ok { self.lack() } else { None }
+    }
+
+    /// Returns the lines that qualify the verdict: what was not tested, and the other warnings.
+    pub(crate) fn remarks(&self) -> Vec<(&'static str, &str)> {
+        let Some(Measurements { warnings, not_tested, .. }) = &self.measured else { return Vec::new() };
+        let warnings = warnings.iter().filter(|what| !not_tested.contains(what)).map(|what| ("warning", &**what));
+        not_tested.iter().map(|what| ("not tested", &**what)).chain(warnings).collect()
     }
 
     /// Returns the failure signature, or `None` if the run passed. It is computed for older records that have none.

@@ -64,6 +64,12 @@ pub struct Measurements {
     /// What the run did instead of what its scenario says.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Why a run without a violation has tested too little to be called `ok`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inconclusive: Option<String>,
+    /// What the scenario asks for, and the run has not tested.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_tested: Vec<String>,
 }
 
 /// Formats knobs under a label, three to a line, aligned like an [`Impact`].

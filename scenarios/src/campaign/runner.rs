@@ -143,6 +143,8 @@ fn finish_run(
         knobs: report.knobs.clone(),
         untested: report.untested.clone(),
         warnings: report.warnings.clone(),
+        inconclusive: report.why_inconclusive(),
+        not_tested: report.not_tested(),
     };
     let states = report.states.keys().copied().collect();
     row.detail = report.entitled.clone();

@@ -182,11 +182,11 @@ impl Summary {
     }
 }
 
-/// The column titles. `valid` is the number of runs that met the minimums of `[expect]` and tested its bounds.
+/// The column titles. `tested` is the number of runs that are not inconclusive.
 const HEAD: [&str; 13] = [
     "scenario",
     "runs",
-    "valid",
+    "tested",
     "ops",
     "faults",
     "leader changes",
@@ -226,6 +226,8 @@ fn verdicts(sum: &Sum) -> String {
     match (bad.is_empty(), sum.runs) {
         (false, _) => bad.join(", "),
         (true, 0) => "not run".to_string(),
+        (true, _) if sum.counting == 0 => "inconclusive".to_string(),
+        (true, runs) if sum.counting < runs => format!("{} ok, {} inconclusive", sum.counting, runs - sum.counting),
         (true, _) => "ok".to_string(),
     }
 }

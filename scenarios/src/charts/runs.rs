@@ -33,7 +33,7 @@ struct Group {
     valid: u64,
     failures: u64,
     worst: Option<RunRecord>,
-    /// For each kind of failure, or reason why a run is not valid: the count, the first message and its command.
+    /// For each kind of failure, or reason why a run is inconclusive: the count, the first message and its command.
     kinds: BTreeMap<String, (u64, String, String)>,
 }
 
@@ -98,9 +98,8 @@ impl Page {
         impact(record).into_iter().for_each(|impact| group.figures.add(impact, row.leader_changes));
         let message = Vec::from_iter(row.checker.iter().chain(&row.detail).cloned()).join(": ");
         let failure = record.signature().map(|signature| (grouped_by(&signature), message));
-        let invalid =
-            record.invalid_because().into_iter().map(|why| (kind_of_reason(&why), format!("not valid: {why}")));
-        for (kind, message) in failure.into_iter().chain(invalid) {
+        let inconclusive = record.why_inconclusive().map(|why| (kind_of_reason(&why), format!("inconclusive: {why}")));
+        for (kind, message) in failure.into_iter().chain(inconclusive) {
             let command = group.command(record);
             group.kinds.entry(kind).or_insert((0, message, command)).0 += 1;
         }
@@ -129,7 +128,7 @@ impl Page {
              <meta name='viewport' content='width=device-width, initial-scale=1'>\
              <meta http-equiv='Content-Security-Policy' content=\"default-src 'none'; style-src 'unsafe-inline'\">\
              <title>{title}</title><style>{STYLE}</style>\n\
-             <header><h1>{title}: {failures} of {runs} runs failed, {valid} valid</h1></header>\n"
+             <header><h1>{title}: {failures} of {runs} runs failed, {valid} tested</h1></header>\n"
         );
         html.extend(notes.iter().map(|note| format!("<p class='warning'>{}</p>", escaped(note))));
         html += &self.failures();

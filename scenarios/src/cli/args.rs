@@ -289,14 +289,14 @@ pub struct RunArgs {
     /// failures/ in the --campaign directory)
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
-    /// Write the results as JUnit XML, with a test case for each run. One that is not valid is skipped
+    /// Write the results as JUnit XML, with a test case for each run. An inconclusive run is skipped
     #[arg(long, value_name = "FILE")]
     pub junit: Option<PathBuf>,
     /// Write the report of a single run. For several, write a page with the distribution of each figure, the failures,
     /// and each scenario's worst run over time
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// Exit with status 4 if fewer than half of a scenario's runs are valid, as --campaign always does
+    /// Exit with status 4 if more than half of a scenario's runs are inconclusive, as --campaign always does
     #[arg(long)]
     pub deny_inconclusive: bool,
     /// Save the result of every run in this directory. If it already holds results, resume after the last saved run

@@ -54,7 +54,7 @@ fn table(runs: &[RunRecord]) -> String {
     let valid = runs.iter().filter(|run| run.is_valid()).count();
     let lines: String = rows.iter().map(|((kind, name), count)| format!("{count:>6}  {kind}  {name}\n")).collect();
     let summary = format!("{rare} of {} marks and knobs are in fewer than one run in {RARE}", rows.len());
-    format!("  runs  kind  name\n{lines}{} runs, {valid} valid; {summary}\n", runs.len())
+    format!("  runs  kind  name\n{lines}{} runs, {valid} tested; {summary}\n", runs.len())
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
             "leader_changes":1,"verdict":"ok","marks":{"snapshot: installed":7}}"#;
         let table = table(&runs_in(&(run.replace('\n', "") + "\n").repeat(2)).expect("they are runs"));
         assert!(table.contains("     0  knob  strict_reconfig_check\n"), "{table}");
-        assert!(table.contains("     2  mark  snapshot: installed\n2 runs, 2 valid;"), "{table}");
+        assert!(table.contains("     2  mark  snapshot: installed\n2 runs, 2 tested;"), "{table}");
         assert_eq!(runs_in("").err().as_deref(), Some("it has no runs"));
     }
 }

@@ -341,11 +341,11 @@ impl Reporter {
         let row = &record.row;
         let (status, message) = match row.checker.as_ref().zip(row.detail.as_ref()) {
             Some((checker, detail)) => (Status::Failure, format!("{checker}: {detail}")),
-            None if record.is_valid() => (Status::Passed, String::new()),
-            None => (Status::Skipped, format!("not valid: {}", record.invalid_because().join("; "))),
+            None if let Some(why) = record.why_inconclusive() => (Status::Skipped, format!("inconclusive: {why}")),
+            None => (Status::Passed, String::new()),
         };
         let again = row.repro.iter().map(|path| format!("again: {}", runner::replay_command(path)));
-        let warnings = record.measured.iter().flat_map(|it| &it.warnings).map(|what| format!("warning: {what}"));
+        let warnings = record.remarks().into_iter().map(|(label, what)| format!("{label}: {what}"));
         let text = Vec::from_iter(again.chain(warnings)).join("\n");
         suite.add(&format!("{} (seed {})", row.scenario, row.seed), row.wall_ms as f32 / 1e3, status, &message, &text);
     }

@@ -1,4 +1,4 @@
-//! Prints why runs are not valid, and what they did instead of what their scenarios say.
+//! Prints why runs are inconclusive, and what they did instead of what their scenarios say.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -27,11 +27,10 @@ pub(super) struct Warnings(BTreeSet<(String, String)>);
 impl Warnings {
     /// Prints those warnings of a run that no earlier run with this `title` had.
     pub fn print(&mut self, title: &str, record: &RunRecord) {
-        let warnings = record.measured.iter().flat_map(|measured| &measured.warnings).map(|what| ("", what.clone()));
-        let reasons = record.invalid_because().into_iter().map(|why| (" is not valid", why));
-        for (verdict, what) in warnings.chain(reasons) {
-            if self.0.insert((title.into(), kind_of_reason(&what))) {
-                let _ = writeln!(io::stderr(), "warning: {title} (seed {}){verdict}: {what}", record.row.seed);
+        let why = record.why_inconclusive();
+        for (label, what) in why.iter().map(|why| ("inconclusive", &**why)).chain(record.remarks()) {
+            if self.0.insert((title.into(), kind_of_reason(what))) {
+                let _ = writeln!(io::stderr(), "{label}: {title} (seed {}): {what}", record.row.seed);
             }
         }
     }

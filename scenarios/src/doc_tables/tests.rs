@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use detcd_core::NodeConfig;
 use detcd_core::types::{ClusterId, NodeId};
 use detcd_sim::Scenario;
+use detcd_sim::scenario::kinds::Choice;
 use detcd_sim::scenario::sequence::{Act, Layout};
 use detcd_sim::scenario::{
     ClockSpec, DiskSpec, Expect, FaultKind, Field, KnobSpec, LinkSpec, Load, LockSpec, MemberSpec, Mistake, Mix,
@@ -48,7 +49,18 @@ fn the_tables_are_those_of_the_code() {
     let usual = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
     let kind = |kind: &FaultKind| {
         let strength = kind.strengths().as_ref().map(takes).unwrap_or_default();
-        format!("| `{}` | {strength} | {} |\n", kind.name(), kind.means())
+        format!("| `{}` | {strength} | {} | {} |\n", kind.name(), kind.means(), kind.effect())
+    };
+    // Similar kinds stand together, and those for programs come last.
+    let mut kinds = FaultKind::ALL.to_vec();
+    kinds.sort_by_key(|kind| {
+        (kind.is_for_programs(), FaultKind::ALL.iter().position(|it| it.victim() == kind.victim()))
+    });
+    let variants = |kind: &FaultKind| {
+        let row = |it: &Choice| {
+            format!("| `{}` | `{}` | {} | {} |\n", kind.name(), it.variant.name(), it.means, it.permille / 10)
+        };
+        kind.variants().iter().map(row).collect::<String>()
     };
     let choice = |name: &str, means: &str| format!("| `{name}` | {means} |\n");
     let is_common = |knob: &Field| {
@@ -79,7 +91,8 @@ fn the_tables_are_those_of_the_code() {
         ("## `[workload]`", rows(WorkloadSpec::default().fields())),
         ("### `[workload.mix]`", rows(Mix::default().fields())),
         ("### `[workload.locks]`", rows(LockSpec::default().fields())),
-        ("### Kinds", FaultKind::ALL.iter().map(kind).collect()),
+        ("### Kinds", kinds.iter().map(kind).collect()),
+        ("### Variants", kinds.iter().map(variants).collect()),
         ("## `[expect]`", rows(Expect::default().fields())),
     ] {
         doc_tables::check(DOCUMENT, heading, &rows);

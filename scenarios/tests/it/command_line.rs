@@ -455,7 +455,7 @@ fn a_campaign_that_did_too_little_or_lost_the_planted_failure_fails() {
     let (folder, _) = folder_with("brief.toml", &format!("{BRIEF}\n[expect]\nops = 1_000_000\n"));
     let output = detcd_sim(folder.path(), &["run", "brief.toml", "--seeds", "0..2", "--campaign", "idle"]);
     assert_eq!(status(&output), 4, "no run counts");
-    assert!(text(&output.stdout).contains("not enough: only 0 of 2 runs of brief"), "{}", text(&output.stdout));
+    assert!(text(&output.stdout).contains("inconclusive: only 0 of 2 runs of brief"), "{}", text(&output.stdout));
     let (folder, _) = folder_with("brief.toml", BRIEF);
     let args = ["run", "brief.toml", "--seeds", "0..2", "--campaign", "c", "--at-least"];
     assert_eq!(status(&detcd_sim(folder.path(), &[&args[..], &["runs=2"]].concat())), 0);
@@ -502,7 +502,7 @@ fn a_run_that_does_not_count_says_why_once_and_a_mix_what_it_adds() {
         folder_with("brief.toml", &format!("\u{feff}{BRIEF}[workload.mix]\nput = 1\n[expect]\nfaults = 2\n"));
     let said = detcd_sim(folder.path(), &["run", "brief.toml", "--seeds", "0..3"]).stdout;
     let said = String::from_utf8(said).expect("text");
-    assert_eq!(said.matches("did not meet [expect]: it has 0 of 2 faults").count(), 1, "{said}");
+    assert_eq!(said.matches("[expect] is not met: 0 of 2 faults").count(), 1, "{said}");
     assert!(said.contains("brief: the mix also has get = 20, range = 8,"), "{said}");
 }
 

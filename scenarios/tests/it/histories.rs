@@ -78,7 +78,7 @@ fn values_alone_are_checked_and_too_little_information_is_inconclusive() {
     );
     let stray = call(3, "range", json!({"key": "j"}), json!({"kvs": [{"key": "k", "value": "b"}]}));
     expect(&[written(), stray], 1, "outside the requested range");
-    expect(&[put(1, "a", Value::Null)], 4, "not judged: no request got a response");
+    expect(&[put(1, "a", Value::Null)], 4, "inconclusive: no request got a response");
     expect(&[put(1, "a", json!("connection refused"))], 4, "every response was a refusal");
 }
 

@@ -169,14 +169,15 @@ fn a_sweep_names_each_varied_field_and_each_region() {
 }
 
 #[test]
-fn a_run_with_an_untested_bound_is_not_valid_in_any_output() {
+fn a_run_with_an_untested_bound_is_inconclusive_in_every_output() {
     let (folder, _) = folder_with("x.toml", &format!("{OUTAGE}workload.mix.lease = 0\nexpect.leases_lost_max = 0"));
     let run = |flags: &str| detcd_sim(folder.path(), &words(&format!("run x.toml --seeds 0..2 {flags}")));
     let junit = || fs::read_to_string(folder.path().join("a/junit.xml")).expect("it is there");
     let why = "`leases_lost_max` is untested, because no lease was kept alive";
     let output = run("--junit a/junit.xml");
-    assert_eq!((status(&output), text(&output.stderr)), (0, format!("warning: outage (seed 0) is not valid: {why}\n")));
-    assert!(text(&output.stdout).contains(&format!("not valid: 2 x outage, such as seed 0: {why}")), "{output:?}");
+    assert_eq!((status(&output), text(&output.stderr)), (0, format!("inconclusive: outage (seed 0): {why}\n")));
+    assert!(text(&output.stdout).contains(&format!("inconclusive: 2 x outage, such as seed 0: {why}")), "{output:?}");
+    assert!(!text(&output.stdout).contains("  ok"), "{output:?}");
     assert!(junit().contains(r#"tests="2" failures="0" errors="0" skipped="2""#), "{}", junit());
 
     let output = run("--junit a/junit.xml --deny-inconclusive --json");

@@ -42,7 +42,7 @@ pub struct CheckReport {
     pub events: u64,
     /// The number of `died` lines. A recorder that only has endpoints writes none, whatever happens to the members.
     pub deaths: u64,
-    /// The verdict. `Ok` with a `detail` means that the check was inconclusive, and is printed as `not-judged`.
+    /// The verdict. `Ok` with a `detail` means that the check was inconclusive, which JSON calls `not-judged`.
     pub verdict: Verdict,
     /// The name of the checker that found the violation, if there is one.
     pub checker: Option<String>,
@@ -129,7 +129,7 @@ impl fmt::Display for CheckReport {
         let CheckReport { lines, ops, acknowledged, unknown, revisions, events, deaths, violation_text, .. } = self;
         match (self.verdict, &self.detail) {
             (Verdict::Ok, None) => f.write_str("ok: ")?,
-            (Verdict::Ok, Some(why)) => write!(f, "not judged: {why}. ")?,
+            (Verdict::Ok, Some(why)) => write!(f, "inconclusive: {why}. ")?,
             _ if *lines == 0 => return f.write_str(violation_text),
             _ => return write!(f, "line {lines}: {violation_text}"),
         }

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Disk, SECTOR_BYTES};
 use crate::prng::{below, nth, permille};
+use crate::variant::Variant;
 
 pub(super) const WAL_DIR: &str = "member/wal/";
 const SNAP_DIR: &str = "member/snap/";
@@ -80,11 +81,17 @@ impl Disk {
     /// Corrupts durable data, after a crash, in a way that the member can detect. `draw` selects the location. Returns
     /// `None`, and changes nothing, if it finds no suitable data.
     pub fn damage(&mut self, damage: Damage, draw: u64) -> Option<Damaged> {
+        self.damage_as(damage, None, draw)
+    }
+
+    /// Like [`Disk::damage`]. A `variant` narrows what `draw` may select.
+    pub(crate) fn damage_as(&mut self, damage: Damage, variant: Option<Variant>, draw: u64) -> Option<Damaged> {
+        let flips = variant.map_or(permille(nth(draw, 0), 600), |variant| variant == Variant::BitFlip);
         match damage {
-            Damage::LogEnd if permille(nth(draw, 0), 600) => self.flip_at_the_end(self.proven()?, draw),
+            Damage::LogEnd if flips => self.flip_at_the_end(self.proven()?, draw),
             Damage::LogEnd => self.lose_the_end(self.proven()?, draw),
-            Damage::Older => self.flip_older(self.proven()?, draw),
-            Damage::Misdirected => self.misdirect(self.proven()?, draw),
+            Damage::Older => self.flip_older(self.proven()?, variant, draw),
+            Damage::Misdirected => self.misdirect(self.proven()?, variant, draw),
             Damage::Everything => self.lose_everything(),
         }
     }
@@ -168,15 +175,18 @@ impl Disk {
     }
 
     /// Flips a bit in a checkpoint, in a watermark slot, or in the part of the WAL that the watermark covers.
-    fn flip_older(&mut self, proven: Proven, draw: u64) -> Option<Damaged> {
-        let mut choice = self.proven_ranges(proven);
-        choice.extend(self.checkpoints());
+    fn flip_older(&mut self, proven: Proven, variant: Option<Variant>, draw: u64) -> Option<Damaged> {
         let marks = [0, 1].map(|slot| ByteRange {
             file: MARKS_FILE.into(),
             from: slot * MARK_STRIDE_BYTES,
             until: slot * MARK_STRIDE_BYTES + MARK_BYTES as u64,
         });
-        choice.extend(marks);
+        let choice = match variant {
+            Some(Variant::Wal) => self.proven_ranges(proven),
+            Some(Variant::Checkpoint) => self.checkpoints(),
+            Some(Variant::Watermark) => marks.to_vec(),
+            _ => [self.proven_ranges(proven), self.checkpoints(), marks.to_vec()].concat(),
+        };
         let range = pick(&choice, nth(draw, 1))?;
         let at = range.pick(nth(draw, 2));
         let byte = *self.durable_bytes(&range.file, at, 1)?.first()?;
@@ -186,11 +196,19 @@ impl Disk {
     }
 
     /// Simulates a misdirected write: up to four sectors overwrite other data, and their own location is zeroed.
-    fn misdirect(&mut self, proven: Proven, draw: u64) -> Option<Damaged> {
-        let mut choice = self.proven_ranges(proven);
-        choice.extend(self.checkpoints());
-        let source = pick(&choice, nth(draw, 1))?.clone();
-        let target = pick(&choice, nth(draw, 2))?.clone();
+    fn misdirect(&mut self, proven: Proven, variant: Option<Variant>, draw: u64) -> Option<Damaged> {
+        let wal = self.proven_ranges(proven);
+        let checkpoints = self.checkpoints();
+        let all = [&wal[..], &checkpoints].concat();
+        let [sources, targets] = match variant {
+            Some(Variant::Wal) => [&wal, &wal],
+            Some(Variant::Checkpoint) => [&checkpoints, &checkpoints],
+            Some(Variant::Across) if permille(nth(draw, 0), 500) => [&wal, &checkpoints],
+            Some(Variant::Across) => [&checkpoints, &wal],
+            _ => [&all, &all],
+        };
+        let source = pick(sources, nth(draw, 1))?.clone();
+        let target = pick(targets, nth(draw, 2))?.clone();
         let len = SECTOR_BYTES * (1 + below(nth(draw, 3), 4));
         let sector = |range: &ByteRange, draw| range.pick(draw) / SECTOR_BYTES * SECTOR_BYTES;
         let (from, to) = (sector(&source, nth(draw, 4)), sector(&target, nth(draw, 5)));

@@ -265,6 +265,11 @@ impl Disk {
         }
     }
 
+    /// Returns whether a power loss would undo an fsync that has completed.
+    pub(crate) fn has_ignored_sync(&self) -> bool {
+        self.media.as_ref().is_some_and(|media| media.fsyncs != self.fsyncs)
+    }
+
     /// Ends [`Disk::ignore_syncs`]. What was fsynced becomes durable.
     pub(crate) fn flush_cache(&mut self) {
         self.media = None;

@@ -1,5 +1,7 @@
 //! Records where the faults of a run differ from their templates.
 
+use std::collections::BTreeMap;
+
 use super::{Episode, FIRST_STEP_FAULT, MS};
 use crate::scenario::FaultSpec;
 use crate::sorted::{SortedMap, SortedSet};
@@ -22,6 +24,8 @@ pub(super) struct Outcomes {
     strikes: SortedMap<u64, u64>,
     /// By the ID of a fault, the first way in which it fell short.
     omissions: SortedMap<u64, String>,
+    /// By the name of a kind, the number of strikes that had an effect.
+    pub met: BTreeMap<&'static str, u64>,
     /// By template, the longest wait for a leader.
     waits_ns: SortedMap<usize, u64>,
     /// By the index of a step, its fault and whether that was cut short.
@@ -100,11 +104,9 @@ impl Outcomes {
             };
             let starts_min = spec.at_ms.as_ref().map_or(1, Vec::len);
             let has_struck = own.iter().any(|fault| self.has_struck(fault));
-            // That is how a sweep turns a fault off.
-            let is_off = spec.per_minute.is_some_and(|rate| rate.max == 0) || spec.at_ms == Some(Vec::new());
             match own.iter().find_map(omission) {
                 Some(what) if !(is_drawn && has_struck) => add(what, true),
-                None if own.len() < starts_min && !is_off => add(never, true),
+                None if own.len() < starts_min && !spec.is_off() => add(never, true),
                 _ => {}
             }
         }

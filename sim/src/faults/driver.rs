@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Episode;
-use super::schedule::{Action, ClusterView, Schedule, Strike, Timer};
+use super::schedule::{Action, Schedule, Timer};
+use super::{ClusterView, Episode, Strike};
 use crate::machine::MachineId;
 use crate::scenario::{FaultKind, FaultSpec, FaultTarget, Group, When};
 
@@ -78,7 +78,7 @@ impl Driver {
         let Some(entry) = self.timers.first_entry().filter(|entry| entry.key().0 <= now) else { return Vec::new() };
         let ((at, _), timer) = entry.remove_entry();
         let actions = self.schedule.fire(timer, at, cluster);
-        self.perform(actions, at)
+        self.admit_and_perform(actions, at, cluster)
     }
 
     /// Starts a fault that is not in the plan, at `fault.start`. Returns its targets and the changes, or `None` if it
@@ -92,7 +92,8 @@ impl Driver {
         spec.resolve_majorities(|name| self.schedule.has_group(name));
         widen_power_loss(&mut spec);
         let (machines, strikes) = self.schedule.draw_unplanned(&spec, fault, cluster)?;
-        Some((machines, self.perform(strikes.into_iter().map(Action::Start).collect(), fault.start)))
+        let starts = strikes.into_iter().map(Action::Start).collect();
+        Some((machines, self.admit_and_perform(starts, fault.start, cluster)))
     }
 
     /// Ends the strike with this number before its time, if it is active.
@@ -112,6 +113,32 @@ impl Driver {
         numbers.into_iter().flat_map(|number| self.end(number, now)).collect()
     }
 
+    /// Judges the effects of the strikes that have ended, except for those that the runner `is_reverting`. Returns the
+    /// numbers of those that had none.
+    #[doc(hidden)]
+    pub fn settle(&mut self, cluster: &dyn ClusterView, is_reverting: impl Fn(usize) -> bool) -> Vec<usize> {
+        let mut numbers = self.schedule.unsettled();
+        numbers.retain(|number| !self.schedule.is_active(*number) && !is_reverting(*number));
+        numbers.retain(|number| !self.schedule.settle(*number, cluster));
+        numbers
+    }
+
+    /// Does the same for all strikes, at the end of a run.
+    #[doc(hidden)]
+    pub fn settle_all(&mut self, cluster: &dyn ClusterView) -> Vec<usize> {
+        let mut numbers = self.schedule.unsettled();
+        numbers.retain(|number| !self.schedule.settle(*number, cluster));
+        numbers
+    }
+
+    fn admit_and_perform(&mut self, mut actions: Vec<Action>, now: u64, cluster: &dyn ClusterView) -> Vec<Change> {
+        actions.retain(|action| match action {
+            Action::Start(strike) => self.schedule.admit(strike, cluster).is_ok(),
+            _ => true,
+        });
+        self.perform(actions, now)
+    }
+
     /// Sets the timers among `actions`, and turns the others into changes.
     fn perform(&mut self, actions: Vec<Action>, now: u64) -> Vec<Change> {
         let mut changes = Vec::new();
@@ -121,7 +148,6 @@ impl Driver {
                     self.timers.insert((at, self.timers_set), timer);
                     self.timers_set += 1;
                 }
-                Action::Start(strike) if strike.cuts_nothing() => self.schedule.dismiss(&strike, "it cut no link"),
                 Action::Start(strike) => {
                     changes.push(Change::Apply(strike.clone()));
                     let timers = self.schedule.applied(strike, now);

@@ -3,7 +3,7 @@
 use super::{Episode, Links};
 use crate::machine::{MachineId, PerMachine};
 use crate::prng::{below, nth, permille};
-use crate::scenario::FaultKind;
+use crate::scenario::{FaultKind, Variant};
 
 /// Returns the time until a flapping partition flips again: 0.5 to 1.5 times the fault's interval.
 pub(super) fn flap_ns(fault: &Episode, flips: u64) -> u64 {
@@ -11,13 +11,13 @@ pub(super) fn flap_ns(fault: &Episode, flips: u64) -> u64 {
 }
 
 /// Draws the links among `machines` machines that a fault on `machine` cuts. There are none unless it is a partition.
-pub(super) fn links_to_cut(machines: usize, machine: MachineId, fault: &Episode) -> Links {
+pub(super) fn links_to_cut(machines: usize, machine: MachineId, fault: &Episode, variant: Option<Variant>) -> Links {
     if !fault.kind.cuts_links() {
         return Links::new();
     }
     let side = |member: MachineId| permille(nth(fault.draw, 100 + member.word()), 500);
-    let outgoing = permille(nth(fault.draw, 1), 500);
-    let one_peer = permille(nth(fault.draw, 2), 300);
+    let outgoing = matches!(variant, Some(Variant::Outgoing | Variant::OneLinkOut));
+    let one_peer = matches!(variant, Some(Variant::OneLinkOut | Variant::OneLinkIn));
     let peer = MachineId::drawn(nth(fault.draw, 3), machines);
     let ring = ring(machines, fault.draw);
     let cuts = |from: MachineId, to: MachineId| match fault.kind {
@@ -64,7 +64,7 @@ mod tests {
         for machines in 4..=7 {
             let mut orders = std::collections::BTreeSet::new();
             for draw in 0..50 {
-                let links = links_to_cut(machines, M1, &fault(FaultKind::Ring, draw));
+                let links = links_to_cut(machines, M1, &fault(FaultKind::Ring, draw), None);
                 for machine in MachineId::first(machines) {
                     let cut = |link: &&(MachineId, MachineId)| link.0 == machine;
                     assert_eq!(links.iter().filter(cut).count(), machines - 3, "two neighbours are left");
@@ -81,13 +81,17 @@ mod tests {
             }
             assert!(orders.len() > 2, "the ring goes round in several orders");
         }
-        assert_eq!(links_to_cut(3, M2, &fault(FaultKind::Ring, 9)), [], "three members in a ring all reach each other");
+        assert_eq!(
+            links_to_cut(3, M2, &fault(FaultKind::Ring, 9), None),
+            [],
+            "three members in a ring all reach each other"
+        );
     }
 
     #[test]
     fn a_bridge_leaves_one_member_that_reaches_all() {
         for draw in 0..50 {
-            let links = links_to_cut(5, M3, &fault(FaultKind::Bridge, draw));
+            let links = links_to_cut(5, M3, &fault(FaultKind::Bridge, draw), None);
             let touched = |machine: MachineId| links.iter().any(|(from, to)| *from == machine || *to == machine);
             assert!(links.is_empty() || MachineId::first(5).any(|machine| !touched(machine)));
         }

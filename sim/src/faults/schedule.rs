@@ -8,6 +8,8 @@
 //!   started selects nobody, and a fault without a target ends at once.
 //! * **Exact faults.** With `phases.exact_faults`, a fault that has `at_ms` or `after` waits for a leader if it names
 //!   one, avoids members that are down, and draws its partition again if that cuts nothing.
+//! * **Variants.** Such a fault, and that of a step, has the plain variant of its kind unless it names another. Any
+//!   other fault draws a variant.
 //! * **Flapping.** A partition with `flap_ms` alternates between cut and healed until it ends.
 //! * **Overlap.** Strikes are independent. A machine is affected until the last strike on it has ended, and the loss
 //!   and delay of a link add up.
@@ -16,74 +18,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_core::types::LogIndex;
 
-use super::deviation::{Deviation, Outcomes};
+use super::deviation::Outcomes;
+use super::effects::Effects;
 use super::partition::{flap_ns, links_to_cut};
 use super::targets::{Links, Targets};
-use super::{Episode, MS, delay_ns, some_of};
+use super::{ClusterView, Episode, MS, Strike, delay_ns, some_of};
 use crate::machine::MachineId;
 use crate::network::Impairment;
 use crate::prng::{below, nth};
-use crate::scenario::{Count, Cue, FaultKind, FaultSpec, Group, When};
+use crate::scenario::{Count, Cue, FaultKind, FaultSpec, Group, Variant, When};
 
 /// The interval at which the schedule checks whether the targets of a fault have recovered, or there is a leader.
 const POLL_NS: u64 = 10 * MS;
 /// How often a partition is drawn before it is given up. A draw may yield sides between which nothing is cut.
 const DRAWS_MAX: u64 = 32;
-
-/// What the schedule needs to know about a running cluster.
-pub trait ClusterView {
-    /// Returns the number of machines, including those of members that may join later.
-    fn machine_count(&self) -> usize;
-
-    /// Returns the machines among which a fault of this template chooses its targets.
-    fn candidates(&self, spec: &FaultSpec) -> Vec<MachineId>;
-
-    /// Returns the machine of the leader of the newest term.
-    fn leader(&self) -> Option<MachineId>;
-
-    /// Returns the highest commit index. Only a level that supports `each` and `is back` has to report it.
-    fn commit_index(&self) -> LogIndex {
-        LogIndex(0)
-    }
-
-    /// Returns whether the member on `machine` has a leader and has applied `index`, or has been removed. Only a level
-    /// that supports `each` and `is back` has to report it.
-    fn has_recovered(&self, _machine: MachineId, _index: LogIndex) -> bool {
-        true
-    }
-}
-
-/// A fault with its target: what a runner applies and reverts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Strike {
-    /// Identifies the strike in the run.
-    pub number: usize,
-    /// The kind, strength and times.
-    pub fault: Episode,
-    /// The machine that was chosen.
-    pub machine: MachineId,
-    /// Whether the strike affects the whole cluster rather than `machine`.
-    pub affects_all: bool,
-    /// The links that a partition cuts.
-    pub links: Links,
-}
-
-impl Strike {
-    /// Returns the machine, or `None` if the strike affects the whole cluster.
-    pub fn target(&self) -> Option<MachineId> {
-        (!self.affects_all).then_some(self.machine)
-    }
-
-    /// Returns whether `machine` is a target.
-    pub fn affects(&self, machine: MachineId) -> bool {
-        self.affects_all || self.machine == machine
-    }
-
-    /// Returns whether this is a partition that cuts no link, such as a ring of three members.
-    pub fn cuts_nothing(&self) -> bool {
-        self.fault.kind.cuts_links() && self.links.is_empty()
-    }
-}
 
 /// A timer of the schedule, to be passed to [`Schedule::fire`] when it is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,6 +100,7 @@ pub struct Schedule {
     /// The IDs of the faults that were active when a program called `heal`, which ends them or waits for their end.
     pub(super) healed: Vec<u64>,
     outcomes: Outcomes,
+    effects: Effects,
 }
 
 /// The progress of a scripted fault: one that has a name, a trigger, several targets or explicit sides.
@@ -204,6 +153,7 @@ impl Schedule {
             has_had_leader: false,
             awaiting_leader: BTreeMap::new(),
             outcomes: Outcomes::default(),
+            effects: Effects::default(),
         }
     }
 
@@ -268,18 +218,6 @@ impl Schedule {
         }
     }
 
-    /// Records that a strike has had no effect, and why.
-    #[doc(hidden)]
-    pub fn dismiss(&mut self, strike: &Strike, why: &str) {
-        let target = strike.target().map_or(String::new(), |machine| format!(" on {machine}"));
-        self.outcomes.dismiss_strike(&strike.fault, format!("had no effect{target}: {why}"));
-    }
-
-    /// Returns the first way in which `fault` has fallen short.
-    pub(crate) fn omission_of(&self, fault: &Episode) -> Option<&str> {
-        self.outcomes.omission_of(fault)
-    }
-
     /// Draws the targets and strikes of a fault that is not in the plan. Returns `None` if it would have no effect.
     pub(crate) fn draw_unplanned(
         &mut self,
@@ -287,6 +225,7 @@ impl Schedule {
         fault: Episode,
         cluster: &dyn ClusterView,
     ) -> Option<(Vec<MachineId>, Vec<Strike>)> {
+        let spec = &FaultSpec { variant: spec.variant.or(spec.kind.plain_variant()), ..spec.clone() };
         let (machines, strikes) = (0..DRAWS_MAX).find_map(|attempt| {
             let fault = Episode { draw: nth(fault.draw, attempt), ..fault };
             let (machines, via) = self.choose(spec, fault.draw, cluster);
@@ -300,35 +239,6 @@ impl Schedule {
     /// Returns whether a rack or a fault has this name.
     pub(super) fn has_group(&self, name: &str) -> bool {
         self.racks.contains_key(name) || self.templates.iter().any(|it| it.name.as_deref() == Some(name))
-    }
-
-    /// Returns how the faults of a finished run have differed from their templates.
-    #[doc(hidden)]
-    pub fn deviations(&self) -> Vec<Deviation> {
-        self.outcomes.deviations(&self.templates, &self.planned)
-    }
-
-    /// Lists the entries of which a program, which has just ended, has seen no fault through. It need not meet a fault
-    /// that waits for something that it never does.
-    pub fn unfinished(&self) -> Vec<Deviation> {
-        let is_due = |spec: &FaultSpec| spec.when.is_none() && spec.per_minute.is_none_or(|rate| rate.max > 0);
-        let due = self.templates.iter().enumerate().filter(|(_, spec)| is_due(spec));
-        let deviation = |(template, spec): (usize, &FaultSpec)| {
-            let own = || self.planned.iter().filter(|fault| fault.template() == template);
-            let struck = || own().filter(|fault| self.outcomes.has_struck(fault));
-            let is_unfinished = |fault: &Episode| {
-                self.healed.contains(&fault.id) || self.active().any(|strike| strike.fault.id == fault.id)
-            };
-            let what = if struck().next().is_none() {
-                own().find_map(|fault| self.omission_of(fault)).unwrap_or("did not start while the program ran")
-            } else if spec.duration_ms.is_some() && struck().all(is_unfinished) {
-                "was still active when the program ended or called `heal`"
-            } else {
-                return None;
-            };
-            Some(Deviation { template, text: format!("the fault `{}` {what}", spec.kind.name()), is_omission: true })
-        };
-        due.filter_map(deviation).collect()
     }
 
     /// Records that `strike` is in effect, and sets its timers. One that was applied late keeps its duration.
@@ -364,7 +274,11 @@ impl Schedule {
     }
 
     fn targets(&self, spec: &FaultSpec, cluster: &dyn ClusterView) -> Targets<'_> {
-        let members = cluster.candidates(spec);
+        let groups = || [&spec.place].into_iter().chain(&spec.to).chain(&spec.via).flat_map(|side| &side.of);
+        // A removed member runs on for a while. Only its name, or a random fault on any machine, still selects it.
+        let takes_removed = !self.is_exact(spec) && groups().all(|group| *group != Group::Follower);
+        let mut members = cluster.candidates(spec);
+        members.retain(|it| takes_removed || cluster.is_member(*it) || groups().any(|of| *of == Group::Machine(*it)));
         let leader = cluster.leader();
         let is_down = |machine| self.active().any(|it| it.fault.kind.stops_members() && it.affects(machine));
         let avoided = members.iter().copied().filter(|machine| self.is_exact(spec) && is_down(*machine)).collect();
@@ -373,6 +287,28 @@ impl Schedule {
 
     fn is_exact(&self, spec: &FaultSpec) -> bool {
         self.has_exact_faults && spec.per_minute.is_none() && spec.when.is_none()
+    }
+
+    /// Returns whether the times of a template are drawn, or are those of such a template.
+    fn is_random(&self, spec: &FaultSpec) -> bool {
+        let is_trigger =
+            |other: &&FaultSpec| spec.after.as_ref().is_some_and(|it| other.name.as_ref() == Some(&it.fault));
+        let mut triggers = self.templates.iter().filter(is_trigger);
+        !self.has_exact_faults || spec.per_minute.is_some() || triggers.any(|trigger| self.is_random(trigger))
+    }
+
+    /// Returns the variant of a planned fault.
+    pub fn planned_variant(&self, fault: &Episode) -> Option<Variant> {
+        self.variant_of(&self.templates[fault.template()], fault)
+    }
+
+    fn variant_of(&self, spec: &FaultSpec, fault: &Episode) -> Option<Variant> {
+        match spec.variant {
+            _ if spec.names_sides() => None,
+            Some(named) => Some(named),
+            None if self.is_random(spec) => spec.kind.draw_variant(nth(fault.draw, 1)),
+            None => spec.kind.plain_variant(),
+        }
     }
 
     /// Returns whether a fault must wait while there is no leader. Followers exist from the first election on.
@@ -420,10 +356,12 @@ impl Schedule {
     }
 
     /// Draws the links that a fault without explicit sides cuts.
-    fn draw_links(&self, spec: &FaultSpec, machine: MachineId, fault: Episode, cluster: &dyn ClusterView) -> Links {
+    fn draw_links(&self, spec: &FaultSpec, strike: &Strike, cluster: &dyn ClusterView) -> Links {
+        let Strike { fault, machine, variant, .. } = *strike;
         let redraws = if self.is_exact(spec) { DRAWS_MAX } else { 0 };
         let draws = [fault.draw].into_iter().chain((0..redraws).map(|n| nth(fault.draw, 400 + n)));
-        let mut cuts = draws.map(|draw| links_to_cut(cluster.machine_count(), machine, &Episode { draw, ..fault }));
+        let machines = cluster.machine_count();
+        let mut cuts = draws.map(|draw| links_to_cut(machines, machine, &Episode { draw, ..fault }, variant));
         cuts.find(|links| !links.is_empty()).unwrap_or_default()
     }
 
@@ -434,8 +372,10 @@ impl Schedule {
         let fitting = self.targets(spec, cluster).fitting(&spec.place, &[]);
         let preferred = self.preferred.get(&index).copied().filter(|machine| fitting.contains(machine));
         let machine = preferred.or_else(|| some_of(fitting, Count::One, nth(fault.draw, 0)).pop())?;
-        let links = self.draw_links(spec, machine, fault, cluster);
-        Some(Strike { number: index, fault, machine, affects_all: spec.affects_all(), links })
+        let variant = self.variant_of(spec, &fault);
+        let strike =
+            Strike { number: index, fault, machine, affects_all: spec.affects_all(), links: Links::new(), variant };
+        Some(Strike { links: self.draw_links(spec, &strike, cluster), ..strike })
     }
 
     fn start_script(&mut self, index: usize, now: u64, cluster: &dyn ClusterView) -> Vec<Action> {
@@ -491,14 +431,16 @@ impl Schedule {
         cluster: &dyn ClusterView,
     ) -> Vec<Strike> {
         let affects_all = spec.affects_all();
+        let variant = self.variant_of(spec, &fault);
         let mut strikes = Vec::new();
         for &machine in machines.iter().take(if affects_all || spec.names_sides() { 1 } else { usize::MAX }) {
             let fault = Episode { draw: nth(fault.draw, 300 + machine.word()), ..fault };
+            let strike = Strike { number: self.next_number, fault, machine, affects_all, links: Links::new(), variant };
             let links = match spec.names_sides() {
                 true => self.targets(spec, cluster).links_between_sides(spec, machines, via, fault.draw),
-                false => self.draw_links(spec, machine, fault, cluster),
+                false => self.draw_links(spec, &strike, cluster),
             };
-            strikes.push(Strike { number: self.next_number, fault, machine, affects_all, links });
+            strikes.push(Strike { links, ..strike });
             self.next_number += 1;
         }
         strikes
@@ -578,5 +520,6 @@ impl Schedule {
     }
 }
 
+mod results;
 #[cfg(test)]
 mod tests;

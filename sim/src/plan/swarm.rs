@@ -7,12 +7,14 @@ use super::short_runs::ShortRun;
 use crate::faults::swarm::{self as swarm_faults, one_of};
 use crate::prng::{Choice, Prng, below, nth, permille};
 use crate::scenario::{
-    ClockSpec, DiskSpec, FaultSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec,
-    WorkloadSpec, has_alarms,
+    ClockSpec, DiskSpec, FaultKind, FaultSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span,
+    UserSpec, WorkloadSpec, has_alarms,
 };
 
 /// The default of `workload.open_watches_max`.
 const OPEN_WATCHES_MAX: u64 = 16;
+/// The default of `knobs.wal_segment_bytes` beside a `no-space` fault. A segment of the usual size outlasts any run.
+const FULL_DISK_SEGMENT_BYTES: u64 = 1_024;
 
 impl Scenario {
     /// Returns a scenario that gives the same run for `seed`, but has a fixed cluster size and all sections that the
@@ -89,6 +91,10 @@ impl Scenario {
     fn state_defaults(&mut self, written: &Scenario) {
         if written.faults.is_some() || !written.steps.is_empty() {
             self.phases.exact_faults.get_or_insert(true);
+        }
+        if written.written_kinds().contains(&FaultKind::NoSpace) {
+            let knobs = self.knobs.get_or_insert_default();
+            knobs.wal_segment_bytes.get_or_insert(Span::fixed(FULL_DISK_SEGMENT_BYTES));
         }
         let has_own_load = self.server.as_ref().is_some_and(|it| it.operator.is_some() || it.overload.is_some());
         if has_own_load || self.workload.as_ref().is_some_and(|load| load.mix.watch == 0) {

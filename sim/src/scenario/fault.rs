@@ -1,13 +1,13 @@
-//! The kinds of faults, and the `[[faults]]` templates from which the faults of a run are drawn.
+//! The `[[faults]]` templates from which the faults of a run are drawn.
 
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
 use super::bounds::Broken;
-use super::levels::Level;
-use super::{After, Count, Cue, FaultTarget, Group, Span};
-use crate::disk::Damage;
+use super::kinds::Placing;
+use super::steps::Command;
+use super::{After, Count, FaultKind, FaultTarget, Group, Scenario, Span, Variant};
 
 /// One fault every 10 ms.
 const PER_MINUTE_MAX: u64 = 6_000;
@@ -17,238 +17,6 @@ pub(super) const REPETITIONS_MAX: u64 = 100_000;
 const DURATION_MS_MAX: u64 = 86_400_000;
 /// In nanoseconds, each of these is above every factor of `slow-disk`, so that one strength can hold either.
 const DISK_LATENCIES_US: RangeInclusive<u64> = 100..=60_000_000;
-
-/// Defines [`FaultKind`] from a table. A line has the kind's name in scenarios and reports, and its range of
-/// `strength`, if it has one.
-macro_rules! kinds {
-    ($(
-        $(#[doc = $means:literal])+
-        $Kind:ident = $name:literal $(or $alias:literal)? $(, strength $strengths:expr)?;
-    )+) => {
-        /// A kind of fault that the simulator can inject.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-        pub enum FaultKind {
-            $($(#[doc = $means])+ #[serde(rename = $name $(, alias = $alias)?)] $Kind,)+
-        }
-
-        impl FaultKind {
-            /// All kinds of faults.
-            pub const ALL: &'static [FaultKind] = &[$(FaultKind::$Kind),+];
-
-            /// Returns the name of this kind in scenarios and reports.
-            pub fn name(self) -> &'static str {
-                match self {
-                    $(FaultKind::$Kind => $name,)+
-                }
-            }
-
-            /// Returns the description of this kind, which is its doc comment.
-            pub fn means(self) -> &'static str {
-                match self {
-                    $(FaultKind::$Kind => concat!($($means),+).trim_ascii(),)+
-                }
-            }
-
-            /// Returns the valid range of `strength`, or `None` if this kind has no strength.
-            pub fn strengths(self) -> Option<RangeInclusive<u64>> {
-                match self {
-                    $(FaultKind::$Kind => None$(.or(Some($strengths)))?,)+
-                }
-            }
-        }
-    };
-}
-
-kinds! {
-    /// Partitions the member from all other members, in both directions. Alias: `partition`.
-    Isolate = "isolate" or "partition";
-    /// Partitions the members into two groups that cannot reach each other.
-    Split = "split";
-    /// Partitions the members into two groups, except for one member that reaches both.
-    Bridge = "bridge";
-    /// Arranges the members in a ring in which each reaches only its two neighbours.
-    Ring = "ring";
-    /// Drops either the member's outgoing or its incoming peer messages, but not both. Three in ten of these faults
-    /// cut only the link to one peer. With `to`, it drops exactly the messages from `place` to `to`.
-    OneWayCut = "one-way-cut";
-    /// Crashes the member: it loses its memory, and its disk may lose unsynced writes. It restarts when the fault ends.
-    /// A crash whose time is drawn at random may be delayed by up to five seconds so that it hits a critical moment: a
-    /// WAL write, a directory change or a snapshot. Alias: `kill`.
-    Crash = "crash" or "kill";
-    /// Crashes all members at once. They restart when the fault ends. It may be delayed like a `crash`.
-    PowerLoss = "power-loss";
-    /// Shuts the member down gracefully, and starts it again when the fault ends.
-    Restart = "restart";
-    /// Freezes the member's process, as SIGSTOP would.
-    Pause = "pause";
-    /// The member's timers fire only every `strength` ms, and all that are due by then fire together.
-    LateWakeups = "late-wakeups", strength 1..=60_000;
-    /// The member's disk is `strength` times slower, or each fsync takes `latency_us` longer.
-    SlowDisk = "slow-disk", strength 2..=10_000;
-    /// No operation on the member's disk completes.
-    DiskStall = "disk-stall";
-    /// The next fsync on the member's disk completes only when the fault ends. Other operations are not affected.
-    SyncStall = "sync-stall";
-    /// The member's disk is full. In half of these faults, the member can reuse the space that it frees.
-    NoSpace = "no-space";
-    /// The next write to the member's disk fails, and the unsynced data of that file is lost. The member must halt. It
-    /// restarts when the fault ends.
-    WriteError = "write-error";
-    /// The next fsync of a file on the member's disk fails, and the data that it covered is lost. The member must halt.
-    /// It restarts when the fault ends.
-    SyncError = "sync-error";
-    /// The member loses power and the tail of its WAL is corrupted: a bit flips, or sectors below the durability
-    /// watermark are lost. The member restarts when the fault ends, and may refuse to start. At most
-    /// `damaged_members_max` members are affected.
-    RotTail = "rot-tail";
-    /// Like `rot-tail`, but flips a bit in older data: in the WAL, in a checkpoint or in a durability watermark.
-    Rot = "rot";
-    /// Like `rot-tail`, but moves sectors of the WAL or of a checkpoint to the wrong location.
-    MisdirectedWrite = "misdirected-write";
-    /// The member loses power, and its disk comes back empty. It restarts when the fault ends, and its responses must
-    /// not count until it is bound again. An initial member halts; most then rejoin, as by `--auto-replace`. At most a
-    /// minority is wiped. An initial member is wiped only once all other members know its data directory, and not if it
-    /// was the only one.
-    Wipe = "wipe";
-    /// The member's clock runs `strength` permille fast or slow.
-    ClockSkew = "clock-skew", strength 1..=500;
-    /// The member's clock jumps ahead by `strength` ms, at once. It never goes back.
-    ClockStep = "clock-step", strength 1..=3_600_000;
-    /// Drops `strength` permille of the messages between members: those to and from `place`, or all of them if `place`
-    /// is `any`.
-    Loss = "loss", strength 1..=1_000;
-    /// Delays messages between members by up to `strength` ms. `place` works as for `loss`.
-    Delay = "delay", strength 1..=60_000;
-    /// Clients cannot reach the member.
-    ClientCut = "client-cut";
-    /// The member's memory is nearly used up, so it must raise an alarm that rejects writes until the fault ends.
-    LowMemory = "low-memory";
-    /// The member gets another master key, or turns encryption off. In a run with this fault, most members start
-    /// encrypted.
-    KeyChange = "key-change";
-    /// Server level. Connections of the member are reset at a random byte: `strength` permille of those that are open,
-    /// and of those that are opened during the fault.
-    ConnectionReset = "connection-reset", strength 1..=1_000;
-    /// Server level. Like `connection-reset`, but one direction delivers nothing more until the fault ends.
-    ConnectionStall = "connection-stall", strength 1..=1_000;
-    /// Server level. Like `connection-reset`, but one direction ends with a FIN.
-    HalfClose = "half-close", strength 1..=1_000;
-    /// Server level. Like `connection-reset`, but all later packets are dropped, as if a NAT had lost its state.
-    ConnectionVanish = "connection-vanish", strength 1..=1_000;
-    /// Server level. The member's name lookups take `strength` ms.
-    SlowDns = "slow-dns", strength 1..=60_000;
-    /// Server level. The member's lookups of other members fail, or return the address of a wrong member.
-    WrongDns = "wrong-dns";
-    /// Server level. The member loses power, and restarts at a new IP address when the fault ends.
-    NewAddress = "new-address";
-    /// Server level. The member's certificate expires, and is renewed when the fault ends. It needs TLS.
-    CertificateExpiry = "certificate-expiry";
-    /// For programs. The leader transfers its leadership to another member of `place`.
-    LeaderChange = "leader-change";
-    /// For programs. The next write that commits during the fault is answered with "request timed out". `place` limits
-    /// this to one member, as it does for the next three kinds.
-    LostReply = "lost-reply";
-    /// For programs. Watch streams end with "server stopped", and new ones wait until the fault ends.
-    WatchCut = "watch-cut";
-    /// For programs. Like `watch-cut`, but all members compact their history before the watches can resume.
-    WatchCompact = "watch-compact";
-    /// For programs. Lease keepalives are not processed until the fault ends.
-    WithheldKeepalives = "withheld-keepalives";
-    /// For programs. Like `isolate`, but it prefers the member that has served the latest serializable read.
-    StaleMember = "stale-member";
-    /// For programs. The cluster's time advances by the duration of the fault, while all programs stand still.
-    FastForward = "fast-forward";
-    /// For programs in Rust tests. One of the programs is frozen.
-    ProgramPause = "program-pause";
-    /// For programs in Rust tests. One of the programs crashes. It starts again when the fault ends.
-    ProgramCrash = "program-crash";
-    /// For programs. The next call during the fault, other than a keepalive, has no effect and is answered with
-    /// "request timed out". `place` limits this to one member.
-    LostRequest = "lost-request";
-    /// For programs. All leases end at once, as if their holders had been paused for their TTL. With a `when` of
-    /// `lease`, `lock-holder` or `lock-waiter`, one such lease expires.
-    LeaseExpiry = "lease-expiry";
-    /// Each step of the member takes up to `strength` µs, as on a starved CPU. Its inputs queue up meanwhile.
-    SlowMember = "slow-member", strength 1..=60_000_000;
-    /// The member's disk acknowledges fsyncs from a volatile cache, so a power loss during the fault undoes all writes
-    /// since its start. That breaks an assumption of Raft: a run may fail without any bug.
-    SyncIgnored = "sync-ignored";
-    /// The member gets a memory limit of which the cluster's largest store takes `strength` permille, as that grows and
-    /// shrinks. Its use is its own store and the state of an incoming snapshot.
-    MemoryLimit = "memory-limit", strength 100..=10_000;
-}
-
-impl FaultKind {
-    /// Returns whether the core level can inject this kind. It has no connections, names or certificates.
-    pub fn is_of_core_level(self) -> bool {
-        Level::Core.supports(self)
-    }
-
-    /// Returns whether the server level can inject this kind without a user's program.
-    pub fn is_of_server_level(self) -> bool {
-        Level::Server.supports(self)
-    }
-
-    /// Returns whether this kind can strike a cluster that serves a user's program, whose members have ordinary flags.
-    pub fn is_allowed_with_programs(self) -> bool {
-        Level::Program.supports(self)
-    }
-
-    /// Returns whether this kind requires a `[program]` section.
-    pub fn is_for_programs(self) -> bool {
-        !self.is_of_core_level() && !self.is_of_server_level()
-    }
-
-    /// Returns how this kind corrupts the disk, beyond the loss of unsynced writes, or `None` if it does not.
-    pub fn damage(self) -> Option<Damage> {
-        match self {
-            FaultKind::RotTail => Some(Damage::LogEnd),
-            FaultKind::Rot => Some(Damage::Older),
-            FaultKind::MisdirectedWrite => Some(Damage::Misdirected),
-            FaultKind::Wipe => Some(Damage::Everything),
-            _ => None,
-        }
-    }
-
-    /// Returns whether this kind is a network partition, which cuts links between members.
-    pub fn cuts_links(self) -> bool {
-        use FaultKind::{Bridge, Isolate, OneWayCut, Ring, Split, StaleMember};
-        matches!(self, Isolate | Split | Bridge | Ring | OneWayCut | StaleMember)
-    }
-
-    /// Returns whether this kind stops its targets, and keeps them down until it ends.
-    #[doc(hidden)]
-    pub fn stops_members(self) -> bool {
-        use FaultKind::{Crash, NewAddress, PowerLoss, Restart};
-        matches!(self, Crash | PowerLoss | Restart | NewAddress) || self.damage().is_some()
-    }
-
-    /// Returns whether a fault can end before its time. The others fix when disks, sockets or timers go on.
-    #[doc(hidden)]
-    pub fn can_end_early(self) -> bool {
-        use FaultKind::{ConnectionStall, DiskStall, LateWakeups, SlowDisk, SlowMember, SyncStall};
-        !matches!(self, SlowDisk | DiskStall | SyncStall | ConnectionStall | SlowMember | LateWakeups)
-    }
-
-    /// Returns whether `strength` is in permille.
-    pub(super) fn has_permille_strength(self) -> bool {
-        self.strengths().is_some() && self.strength_unit().is_none() && self != FaultKind::SlowDisk
-    }
-
-    /// Returns the unit of `strength`, if that is a time.
-    pub(super) fn strength_unit(self) -> Option<&'static str> {
-        match self {
-            FaultKind::LateWakeups | FaultKind::ClockStep | FaultKind::Delay | FaultKind::SlowDns => Some("ms"),
-            FaultKind::SlowMember => Some("us"),
-            _ => None,
-        }
-    }
-
-    /// Returns whether this kind takes effect instantly and so has no duration.
-    pub fn is_instant(self) -> bool {
-        matches!(self, FaultKind::ClockStep | FaultKind::KeyChange | FaultKind::LeaderChange | FaultKind::LeaseExpiry)
-    }
-}
 
 /// An event in the cluster, or a state of a user's program, that a fault can wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -331,6 +99,9 @@ pub struct FaultSpec {
     /// For `slow-disk`, instead of `strength`: the time that is added to each fsync.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency_us: Option<Span>,
+    /// The variant of the kind. By default, a timed fault has the plain variant, and a random fault draws one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub variant: Option<Variant>,
 }
 
 impl FaultSpec {
@@ -351,6 +122,7 @@ impl FaultSpec {
             strength: None,
             flap_ms: None,
             latency_us: None,
+            variant: None,
         }
     }
 
@@ -396,29 +168,22 @@ impl FaultSpec {
 
     /// Returns whether this fault affects the whole cluster rather than chosen members.
     pub fn affects_all(&self) -> bool {
-        use FaultKind::{Delay, Loss, LostReply, LostRequest, WatchCompact, WatchCut, WithheldKeepalives};
-        match self.kind {
-            Loss | Delay | LostReply | LostRequest | WatchCut | WatchCompact | WithheldKeepalives => {
-                self.place == FaultTarget::default()
-            }
-            _ => self.takes_no_place(),
+        match self.kind.placing() {
+            Placing::Member => false,
+            Placing::MemberOrAll => self.place == FaultTarget::default(),
+            Placing::All => true,
         }
     }
 
-    fn takes_no_place(&self) -> bool {
-        use FaultKind::{FastForward, LeaseExpiry, PowerLoss, ProgramCrash, ProgramPause, Ring};
-        matches!(self.kind, Ring | PowerLoss | FastForward | LeaseExpiry | ProgramPause | ProgramCrash)
+    /// Returns whether this entry asks for no fault, which is how a sweep turns it off.
+    pub(crate) fn is_off(&self) -> bool {
+        self.per_minute.is_some_and(|rate| rate.max == 0) || self.at_ms.as_ref().is_some_and(Vec::is_empty)
     }
 
     /// Returns the field that makes this fault wait for an event in the cluster, with its wording for a message. Only
     /// the core level observes those events.
     pub fn waits_for(&self) -> Option<(&'static str, &'static str)> {
-        let fields = [
-            (self.when.is_some() && !self.waits_for_program(), "when", "`when`"),
-            (self.after.as_ref().is_some_and(|after| after.cue == Cue::IsBack), "after", "`is back`"),
-            (self.place.count == Count::Each, "place", "`each`"),
-        ];
-        fields.into_iter().find_map(|(is_set, field, what)| is_set.then_some((field, what)))
+        (self.when.is_some() && !self.waits_for_program()).then_some(("when", "`when`"))
     }
 
     pub(super) fn waits_for_program(&self) -> bool {
@@ -428,7 +193,7 @@ impl FaultSpec {
     fn check_places(&self) -> Result<(), (&'static str, String)> {
         use FaultKind::Bridge;
         let name = self.kind.name();
-        let is_of_all = self.takes_no_place();
+        let is_of_all = self.kind.placing() == Placing::All;
         // Released versions accepted these three, so they only get a warning.
         if is_of_all && ![Group::Any, Group::Leader, Group::Follower].map(FaultTarget::one_of).contains(&self.place) {
             return Err(("place", format!("fault `{name}` affects all members, so it takes no `place`")));
@@ -444,6 +209,20 @@ impl FaultSpec {
             }
         }
         Ok(())
+    }
+
+    fn check_variant(&self, variant: Variant) -> Result<(), String> {
+        let name = self.kind.name();
+        let known = Vec::from_iter(self.kind.variants().iter().map(|it| it.variant.name()));
+        if known.is_empty() {
+            Err(format!("fault `{name}` has no variants"))
+        } else if !known.contains(&variant.name()) {
+            Err(format!("the variants of fault `{name}` are `{}`", known.join("`, `")))
+        } else if self.names_sides() {
+            Err(format!("fault `{name}` with `to` or several members cuts exactly those links, so it has no variants"))
+        } else {
+            Ok(())
+        }
     }
 
     fn check_latency(&self, latency_us: Span) -> Result<(), String> {
@@ -470,6 +249,7 @@ impl FaultSpec {
     pub(super) fn problems(&self) -> Vec<Broken> {
         let name = self.kind.name();
         let mut errors = Vec::from_iter(self.check_places().err());
+        errors.extend(self.variant.and_then(|variant| self.check_variant(variant).err()).map(|what| ("variant", what)));
         if self.after.is_some() && self.when.is_some() {
             errors.push(("when", "a fault cannot have both `after` and `when`".into()));
         }
@@ -525,5 +305,25 @@ impl FaultSpec {
             }
         }
         errors
+    }
+}
+
+impl Scenario {
+    /// Returns the kind of each fault that `[[faults]]` or a step asks for.
+    pub(crate) fn written_kinds(&self) -> Vec<FaultKind> {
+        let of_steps = self.commands().filter_map(|(_, command)| match command {
+            Command::Fault(spec) => Some(spec.kind),
+            _ => None,
+        });
+        let of_entries = self.faults.iter().flatten().filter(|spec| !spec.is_off()).map(|spec| spec.kind);
+        of_entries.chain(of_steps).collect()
+    }
+
+    /// Returns whether a run should have a fault, even if its seed draws none.
+    pub(crate) fn expects_faults(&self) -> bool {
+        match &self.only {
+            Some(only) if self.steps.is_empty() => !only.faults.is_empty(),
+            _ => self.swarm && self.faults.is_none() || !self.written_kinds().is_empty(),
+        }
     }
 }

@@ -1,12 +1,13 @@
-//! The one table of what each level supports. `enforce` rejects or leaves out the rest, and `docs/reference/levels.md`
-//! is generated from it.
+//! What each level supports: the kinds of faults by their [`Reach`], and all else by [`TABLE`]. `enforce` rejects or
+//! leaves out the rest, and `docs/reference/levels.md` is generated from both.
 
 mod enforce;
 
 pub use enforce::LeftOut;
 
-use super::FaultKind::{self, *};
-use Features::{Faults, KnobsWithFlags, OtherKnobs, Settings, WaitingFaults};
+use super::FaultKind;
+use super::kinds::{Reach, Victim};
+use Features::{KnobsWithFlags, OtherKnobs, Settings, WaitingFaults};
 use Support::{Ignored as IGN, LeftOut as OUT, Rejected as NO, Supported as YES};
 
 /// A way to run a scenario. The levels are the columns of [`TABLE`], in this order.
@@ -44,9 +45,7 @@ pub enum Support {
 /// The features of one row of [`TABLE`].
 #[derive(Clone, Copy, Debug)]
 pub enum Features {
-    /// These kinds of faults.
-    Faults(&'static [FaultKind]),
-    /// Faults that wait for an event in the cluster: those with `when`, `is back` or `each`.
+    /// Faults that wait for an event in the cluster: those with `when`.
     WaitingFaults,
     /// These sections, in brackets, and fields. A field counts unless it is 0 or a default of an optional section.
     Settings(&'static [&'static str]),
@@ -61,56 +60,50 @@ pub const SEVERAL_REGIONS: &str = "workload.regions";
 /// The setting of a scenario without `[program]` that has upper bounds, which are meant for its own workload.
 pub const EXPECT_BOUNDS: &str = "[expect] bounds";
 
-/// What each [`Level`] supports. A section or field that is not listed is supported wherever its section is.
-#[rustfmt::skip]
-pub const TABLE: &[(Features, [Support; 7])] = &[
-    //                                                                           Core Mix  Srv  Prog Serve Test Real
-    (Faults(&[Isolate, Split, Bridge, Ring, OneWayCut, Loss, Delay, ClientCut]), [YES, YES, YES, YES, YES, YES, YES]),
-    (Faults(&[Crash, PowerLoss, Restart, Pause]),                                [YES, YES, YES, YES, YES, YES, YES]),
-    (Faults(&[SlowDisk, DiskStall, SyncStall, NoSpace, WriteError, SyncError]),  [YES, YES, YES, YES, YES, YES, OUT]),
-    (Faults(&[ClockSkew, ClockStep]),                                            [YES, YES, YES, YES, YES, YES, OUT]),
-    (Faults(&[LateWakeups, RotTail, Rot, MisdirectedWrite, Wipe]),               [YES, YES, NO,  NO,  OUT, OUT, OUT]),
-    (Faults(&[SlowMember, SyncIgnored, MemoryLimit]),                            [YES, YES, NO,  NO,  OUT, OUT, OUT]),
-    (Faults(&[LowMemory]),                                                       [YES, YES, YES, NO,  OUT, OUT, OUT]),
-    (Faults(&[KeyChange]),                                                       [YES, NO,  YES, NO,  OUT, OUT, OUT]),
-    (Faults(&[ConnectionReset, ConnectionStall, HalfClose, ConnectionVanish]),   [NO,  NO,  YES, YES, YES, YES, NO ]),
-    (Faults(&[SlowDns, WrongDns, NewAddress]),                                   [NO,  NO,  YES, YES, YES, YES, NO ]),
-    (Faults(&[CertificateExpiry]),                                               [NO,  NO,  YES, YES, OUT, OUT, NO ]),
-    (Faults(&[LeaderChange, LostReply, WatchCut, WatchCompact]),                 [NO,  NO,  NO,  YES, YES, YES, NO ]),
-    (Faults(&[WithheldKeepalives, StaleMember, FastForward]),                    [NO,  NO,  NO,  YES, YES, YES, NO ]),
-    (Faults(&[ProgramPause, ProgramCrash]),                                      [NO,  NO,  NO,  YES, YES, YES, NO ]),
-    (Faults(&[LostRequest, LeaseExpiry]),                                        [NO,  NO,  NO,  YES, YES, YES, NO ]),
-    (WaitingFaults,                                                              [YES, YES, NO,  NO,  OUT, OUT, OUT]),
+const OF_SWARM: &str = "They script the core level's own members and clients.";
+const OF_DETCD: &str = "A real server may be any etcd.";
 
-    (Settings(&["[releases]"]),                                                  [NO,  YES, NO,  NO,  NO,  NO,  NO ]),
-    (Settings(&["[server]"]),                                                    [NO,  NO,  YES, NO,  NO,  NO,  NO ]),
-    (Settings(&["[program]"]),                                                   [NO,  NO,  NO,  YES, YES, YES, NO ]),
-    (Settings(&["swarm"]),                                                       [YES, YES, YES, NO,  YES, YES, YES]),
-    (Settings(&["steps"]),                                                       [YES, YES, YES, YES, YES, YES, YES]),
-    (Settings(&["drills"]),                                                      [YES, YES, YES, NO,  OUT, OUT, OUT]),
-    (Settings(&["phases.minority_left_behind_permille"]),                        [YES, YES, NO,  NO,  OUT, OUT, OUT]),
-    (Settings(&["phases.short_runs_permille"]),                                  [YES, YES, NO,  NO,  IGN, IGN, IGN]),
-    (Settings(&["[members]", "[users]"]),                                        [YES, YES, YES, NO,  OUT, OUT, OUT]),
-    (Settings(&["[archive]"]),                                                   [YES, NO,  NO,  NO,  OUT, OUT, OUT]),
-    (Settings(&["members.late_start_ms", "users.guests_permille"]),              [YES, YES, NO,  NO,  IGN, IGN, IGN]),
-    (Settings(&["members.old_members"]),                                         [YES, NO,  NO,  NO,  IGN, IGN, IGN]),
+/// What each [`Level`] supports, and why the three main levels differ. A section or field that is not listed is
+/// supported wherever its section is.
+#[rustfmt::skip]
+pub const TABLE: &[(Features, [Support; 7], &str)] = &[
+    //                                                       Core Mix  Srv  Prog Serve Test Real
+    (WaitingFaults,                                         [YES, YES, NO,  NO,  OUT, OUT, OUT],
+        "It waits for events inside a node."),
+    (Settings(&["[releases]"]),                             [NO,  YES, NO,  NO,  NO,  NO,  NO ],
+        "It selects a variant of the core level."),
+    (Settings(&["[server]"]),                               [NO,  NO,  YES, NO,  NO,  NO,  NO ], ""),
+    (Settings(&["[program]"]),                              [NO,  NO,  NO,  YES, YES, YES, NO ], ""),
+    (Settings(&["swarm"]),                                  [YES, YES, YES, NO,  YES, YES, YES], ""),
+    (Settings(&["steps"]),                                  [YES, YES, YES, YES, YES, YES, YES], ""),
+    (Settings(&["drills", "[members]", "[users]"]),         [YES, YES, YES, NO,  OUT, OUT, OUT], OF_DETCD),
+    (Settings(&["phases.minority_left_behind_permille"]),   [YES, YES, NO,  NO,  OUT, OUT, OUT], OF_SWARM),
+    (Settings(&["phases.short_runs_permille", "members.late_start_ms",
+                "users.guests_permille"]),                  [YES, YES, NO,  NO,  IGN, IGN, IGN], OF_SWARM),
+    (Settings(&["[archive]"]),                              [YES, NO,  NO,  NO,  OUT, OUT, OUT], OF_SWARM),
+    (Settings(&["members.old_members"]),                    [YES, NO,  NO,  NO,  IGN, IGN, IGN], OF_SWARM),
     (Settings(&["members.old_version", "members.upgrade_after_ms",
-                "members.hold_permille"]),                                       [YES, IGN, NO,  NO,  IGN, IGN, IGN]),
-    (Settings(&["network.duplicate_permille", "network.snapshot_scale"]),        [YES, YES, NO,  NO,  OUT, OUT, OUT]),
-    (Settings(&["[disk]", "[clock]"]),                                           [YES, YES, YES, YES, YES, YES, OUT]),
-    (Settings(&["disk.damaged_members_max", "disk.intact_quorum_until_ms"]),     [YES, YES, NO,  NO,  OUT, OUT, IGN]),
-    (KnobsWithFlags,                                                             [YES, YES, YES, YES, YES, YES, YES]),
-    (OtherKnobs,                                                                 [YES, YES, YES, YES, YES, YES, OUT]),
-    (Settings(&["[workload]"]),                                                  [YES, YES, YES, IGN, IGN, IGN, YES]),
-    (Settings(&[SEVERAL_REGIONS]),                                               [YES, YES, NO,  NO,  OUT, OUT, YES]),
+                "members.hold_permille"]),                  [YES, IGN, NO,  NO,  IGN, IGN, IGN], OF_SWARM),
+    (Settings(&["network.duplicate_permille",
+                "network.snapshot_scale"]),                 [YES, YES, NO,  NO,  OUT, OUT, OUT],
+        "TCP carries bytes, not messages."),
+    (Settings(&["[disk]", "[clock]"]),                      [YES, YES, YES, YES, YES, YES, OUT],
+        "Real hosts are Linux's."),
+    (Settings(&["disk.damaged_members_max",
+                "disk.intact_quorum_until_ms"]),            [YES, YES, NO,  NO,  OUT, OUT, IGN], OF_SWARM),
+    (KnobsWithFlags,                                        [YES, YES, YES, YES, YES, YES, YES], ""),
+    (OtherKnobs,                                            [YES, YES, YES, YES, YES, YES, OUT], OF_DETCD),
+    (Settings(&["[workload]"]),                             [YES, YES, YES, IGN, IGN, IGN, YES], ""),
+    (Settings(&[SEVERAL_REGIONS]),                          [YES, YES, NO,  NO,  OUT, OUT, YES],
+        "The server level's clients share a host."),
     (Settings(&["workload.short_deadlines_permille",
-                "workload.startup_probes_permille"]),                            [YES, YES, NO,  NO,  IGN, IGN, OUT]),
+                "workload.startup_probes_permille"]),       [YES, YES, NO,  NO,  IGN, IGN, OUT], OF_SWARM),
     (Settings(&["workload.mix.hash", "workload.mix.alarm", "workload.mix.admin",
-                "[workload.locks]"]),                                            [YES, YES, YES, IGN, IGN, IGN, OUT]),
+                "[workload.locks]"]),                       [YES, YES, YES, IGN, IGN, IGN, OUT], OF_DETCD),
     (Settings(&["workload.locks.pause_permille",
-                "workload.locks.service_permille"]),                             [YES, YES, NO,  NO,  IGN, IGN, IGN]),
-    (Settings(&[EXPECT_BOUNDS]),                                                 [YES, YES, YES, YES, OUT, OUT, YES]),
-    (Settings(&["expect.marks"]),                                                [YES, YES, YES, YES, IGN, IGN, OUT]),
+                "workload.locks.service_permille"]),        [YES, YES, NO,  NO,  IGN, IGN, IGN], OF_SWARM),
+    (Settings(&[EXPECT_BOUNDS]),                            [YES, YES, YES, YES, OUT, OUT, YES], ""),
+    (Settings(&["expect.marks"]),                           [YES, YES, YES, YES, IGN, IGN, OUT], OF_DETCD),
 ];
 
 /// The knobs that real servers get, each with etcd's flag and the unit of its value. Auto-compaction has a flag,
@@ -140,7 +133,29 @@ pub fn knob_flags() -> impl Iterator<Item = (&'static str, &'static str, &'stati
 impl Level {
     /// Returns whether this level can inject faults of this kind.
     pub fn supports(self, kind: FaultKind) -> bool {
-        self.look_up(|features| matches!(features, Faults(kinds) if kinds.contains(&kind))) == YES
+        use Reach::{Core, Everywhere, Programs, Server, Simulated, SimulatedAlone};
+        match (self, kind.reach()) {
+            (_, Everywhere) => true,
+            // The previous release is driven without keys.
+            (Level::Mixed, _) if kind.victim() == Victim::Keys => false,
+            (Level::Core | Level::Mixed, reach) => matches!(reach, Simulated | SimulatedAlone | Core),
+            (Level::Server, reach) => matches!(reach, Simulated | SimulatedAlone | Server),
+            // A program keeps the certificates that it has read at its start.
+            (Level::Serve | Level::RustTest, _) if kind.victim() == Victim::Certificate => false,
+            (Level::Program | Level::Serve | Level::RustTest, reach) => matches!(reach, Simulated | Server | Programs),
+            (Level::Real, _) => false,
+        }
+    }
+
+    /// Returns what this level does with a fault of this kind.
+    pub fn support_of_kind(self, kind: FaultKind) -> Support {
+        match self {
+            _ if self.supports(kind) => YES,
+            Level::Serve | Level::RustTest => OUT,
+            // It takes any scenario of the core level.
+            Level::Real if Level::Core.supports(kind) => OUT,
+            Level::Core | Level::Mixed | Level::Server | Level::Program | Level::Real => NO,
+        }
     }
 
     fn supports_waiting(self) -> bool {
@@ -155,12 +170,12 @@ impl Level {
             Settings(names) => names.contains(&setting),
             KnobsWithFlags => has_flag,
             OtherKnobs => knob.is_some() && !has_flag,
-            Faults(_) | WaitingFaults => false,
+            WaitingFaults => false,
         })
     }
 
     fn look_up(self, is_row: impl Fn(Features) -> bool) -> Support {
-        TABLE.iter().find(|(features, _)| is_row(*features)).map_or(YES, |(_, cells)| cells[self as usize])
+        TABLE.iter().find(|(features, ..)| is_row(*features)).map_or(YES, |(_, cells, _)| cells[self as usize])
     }
 }
 

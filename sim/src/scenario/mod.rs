@@ -7,6 +7,8 @@ mod clients;
 mod duration;
 mod error;
 mod fault;
+#[doc(hidden)]
+pub mod kinds;
 mod knobs;
 #[doc(hidden)]
 pub mod levels;
@@ -28,12 +30,14 @@ mod span;
 pub(crate) mod steps;
 mod warnings;
 
+pub use crate::variant::Variant;
 pub use archive::ArchiveSpec;
 pub(crate) use clients::HELD_TTL_S;
 pub use clients::{Balancing, Preset};
 pub use duration::parse_duration_us;
 pub use error::ScenarioError;
-pub use fault::{FaultKind, FaultSpec, When};
+pub use fault::{FaultSpec, When};
+pub use kinds::FaultKind;
 #[cfg(test)]
 pub(crate) use knobs::CHUNK_BYTES_MIN;
 pub use knobs::KnobSpec;
@@ -163,9 +167,12 @@ section! {
         /// watchers. `expect.ops` and `expect.sim_ms` shrink in proportion. No run is short if the scenario has steps,
         /// upper bounds, faults, `[workload]`, `[members]` or `[disk]`.
         short_runs_permille: u32 = 0, 0..=1_000;
-        /// Whether a fault with `at_ms` or `after` waits for a leader if it names one, avoids members that are down,
-        /// and always cuts a link if it is a partition. True by default, except for a swarm's faults and with `[only]`.
+        /// Whether a fault with `at_ms` or `after` has its plain variant, waits for a leader if it names one, avoids
+        /// members that are down or removed, and always cuts a link if it is a partition. True by default, except for a
+        /// swarm's faults and with `[only]`.
         exact_faults: Option<bool> = None;
+        /// Whether faults are scheduled and reported, but do nothing. Such a control run must be inconclusive.
+        inert_faults: Option<bool> = None;
         /// Whether the fault phase ends with the last of the `steps`. True by default if `faults_ms` is omitted, and
         /// nothing but the workload is drawn.
         ends_with_steps: Option<bool> = None;

@@ -106,7 +106,7 @@ section! {
 impl Value for Option<OperatorSpec> {}
 
 /// The faults under which every procedure must still complete.
-const FAULTS: [FaultKind; 3] = [FaultKind::Restart, FaultKind::Crash, FaultKind::Delay];
+const FAULTS: [FaultKind; 4] = [FaultKind::Restart, FaultKind::Crash, FaultKind::Kill, FaultKind::Delay];
 
 impl Scenario {
     /// Returns the operator's sequence, which is empty unless it is written out.

@@ -90,7 +90,7 @@ impl Interpreter {
         let is_awaited = spec.duration_ms.is_some() && !self.script.steps[index].text().contains(" for ");
         Ok(match self.tasks[index].machines.iter().find(|machine| stage.is_running(**machine)) {
             _ if is_active && is_awaited => Attempt::Blocked("it has not ended".into()),
-            Some(machine) if is_active && spec.kind.stops_members() => {
+            Some(machine) if is_active && spec.kind.stops_members() && !self.has_inert_faults => {
                 Attempt::Blocked(format!("{machine} still runs"))
             }
             _ => Attempt::done(),

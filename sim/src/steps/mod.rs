@@ -152,6 +152,7 @@ struct Task {
 pub struct Interpreter {
     script: Script,
     heal_at: Nanos,
+    has_inert_faults: bool,
     racks: BTreeMap<String, Vec<String>>,
     configs: PerMachine<NodeConfig>,
     /// One for each step that has begun.
@@ -173,6 +174,7 @@ impl Interpreter {
         (!plan.script.steps.is_empty()).then(|| Interpreter {
             script: plan.script.clone(),
             heal_at: plan.heal_at,
+            has_inert_faults: plan.has_inert_faults,
             racks: plan.racks.clone(),
             configs: plan.nodes.clone(),
             tasks: Vec::new(),

@@ -294,7 +294,7 @@ impl<'a> World<'a> {
     }
 
     fn report(mut self) -> RunReport {
-        self.count_active_strikes();
+        self.settle_active_strikes();
         let Run { mut plan, throttle, time, record, checkers, stats, .. } = self.run;
         plan.ops.retain(|op| throttle.admits(op));
         let drives = self.cluster.hosts.iter().map(|host| &host.drive);
@@ -309,7 +309,7 @@ impl<'a> World<'a> {
             sim_ms: time.now() / 1_000_000,
             ops: stats.ops_acknowledged,
             ops_planned: plan.ops.len() as u64,
-            faults: stats.faults,
+            faults: self.nemesis.schedule.faults_met(),
             leader_changes: stats.leader_changes,
             messages: stats.messages,
             impact: record.meter.finish_plan(time.now(), &plan, |op| is_assigned(op.kind)),

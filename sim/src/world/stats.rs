@@ -16,8 +16,6 @@ pub(super) struct Stats {
     pub ops_acknowledged: u64,
     pub messages: u64,
     pub message_bytes: u64,
-    /// How many faults of each kind had an effect.
-    pub faults: BTreeMap<&'static str, u64>,
     pub coverage: CoverageMarks,
     /// The fate of each message, if the options ask for it.
     pub fates: Option<BTreeMap<MessageKey, MessageFate>>,

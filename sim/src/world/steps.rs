@@ -76,7 +76,7 @@ impl Stage for World<'_> {
     fn inject(&mut self, spec: &FaultSpec, fault: Episode) -> Result<Vec<MachineId>, String> {
         let (machines, strikes) = self.nemesis.schedule.draw_unplanned(spec, fault, &self.cluster).unwrap_or_default();
         self.perform_fault_actions(strikes.into_iter().map(Action::Start).collect());
-        self.nemesis.schedule.omission_of(&fault).map_or(Ok(machines), |what| Err(format!("it {what}")))
+        self.nemesis.schedule.check_start(&fault).map(|()| machines)
     }
 
     fn end_strike(&mut self, number: usize) {

@@ -21,7 +21,8 @@ fn errors(kind: &str, balancer: &str) -> u64 {
 
 #[test]
 fn round_robin_skips_a_member_that_is_down_but_not_one_that_is_silent() {
-    assert!(errors("crash", "round-robin") <= 1);
+    assert!(errors("kill", "round-robin") <= 1);
+    assert_near(errors("crash", "round-robin"), 6 * 60 / 3, 6);
     assert_near(errors("isolate", "round-robin"), 6 * 60 / 3, 6);
 }
 
@@ -86,7 +87,7 @@ fn each_revision_that_a_resumed_watcher_has_missed_counts_in_the_lag() {
     let text = format!(
         "nodes = 3\nphases.faults = '8s'\n{QUICK}workload.preset = 'kubernetes'\nfaults = [\
          {{ kind = 'isolate', place = 'm1', at = 0, duration = '6s' }},\
-         {{ kind = 'crash', place = 'm1', at = '5s', duration = '2s' }}]"
+         {{ kind = 'kill', place = 'm1', at = '5s', duration = '2s' }}]"
     );
     assert_near(run(&text, 1).impact.watch_lag_us.p99 / 1_000, 4_500, 1_000);
 }
@@ -96,7 +97,7 @@ fn a_write_that_never_has_a_connection_is_not_indeterminate() {
     let text = format!(
         "nodes = 3\nphases.faults = '10s'\n{QUICK}{PUTS}{REGIONS}workload.open_loop = true\n\
          workload.timeout = '200ms'\n\
-         workload.balancer = 'round-robin'\nfaults = [{{ kind = 'power-loss', at = 0, duration = '10s' }}]"
+         workload.balancer = 'round-robin'\nfaults = [{{ kind = 'kill', place = 'all members', at = 0 }}]"
     );
     let impact = run(&text, 1).impact;
     assert!(impact.indeterminate * 20 < impact.failed, "{impact}");

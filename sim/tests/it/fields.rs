@@ -47,6 +47,7 @@ fn every_field_of_every_fault_kind_is_rejected_or_warned_about_or_changes_the_ru
         ("strength", "[2, 400]"),
         ("flap_ms", "[10, 40]"),
         ("latency_us", "[1000, 9000]"),
+        ("variant", "['lost-host', 'killed']"),
     ];
     // The parser lists all fields. `name` acts only through another fault's `after` or `place`.
     let listed = Scenario::parse("", &format!("{HEAD}nodes = 1\nfaults = [{{ x = 1 }}]")).expect_err("unknown").what;
@@ -102,9 +103,8 @@ fn every_field_of_every_section_changes_the_plan() {
                 "election_timeout_ms" => ["500", "1500"].map(String::from),
                 "preset" => ["'kubernetes'", "'leases'"].map(String::from),
                 "balancer" => ["'nearest'", "'round-robin'"].map(String::from),
-                "exact_faults" | "ends_with_steps" | "open_loop" | "plain_requests" | "cut_with_region" => {
-                    ["false", "true"].map(String::from)
-                }
+                "exact_faults" | "inert_faults" | "ends_with_steps" | "open_loop" | "plain_requests"
+                | "cut_with_region" => ["false", "true"].map(String::from),
                 _ => [least, most.min(least + 1_000)].map(|number| number.to_string()),
             };
             let plans = values.map(|value| {

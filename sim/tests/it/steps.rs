@@ -35,7 +35,7 @@ fn a_step_that_fails_says_what_happened_instead() {
     for (step, expected) in [
         ("{ do = 'get a', expect = 'a=2' }", "`get a`: expected \"a=2\", got \"count 1, a=1\""),
         (
-            "'crash m2', { until = 'm2 ready', within = '1s' }",
+            "'kill m2', { until = 'm2 ready', within = '1s' }",
             "`until m2 ready`: after 1s, expected \"ok\", got \"unreachable\"",
         ),
         ("{ do = 'watch a', expect = 'PUT', within = '1s' }", "`watch a`: after 1s, expected \"PUT\", got \"created\""),
@@ -78,7 +78,9 @@ fn the_workload_follows_the_rate() {
 
 #[test]
 fn every_kind_of_fault_begins_and_ends_under_all_checkers() {
-    for kind in FaultKind::ALL.iter().filter(|kind| kind.is_of_core_level() && **kind != FaultKind::Ring) {
+    // These have no effect alone on three members.
+    let idle = [FaultKind::Ring, FaultKind::SyncIgnored, FaultKind::MemoryLimit];
+    for kind in FaultKind::ALL.iter().filter(|kind| kind.is_of_core_level() && !idle.contains(kind)) {
         let place = if *kind == FaultKind::PowerLoss { "" } else { "leader" };
         let strength = if kind.strengths().is_some() { "by 300" } else { "" };
         let (duration, end) = match kind {
@@ -88,9 +90,7 @@ fn every_kind_of_fault_begins_and_ends_under_all_checkers() {
         };
         let steps =
             format!("{{ do = '{} {place} {strength} {duration}', name = 'it' }}, {end}, 'sleep 3s'", kind.name());
-        // A full disk strikes only when the WAL needs another segment.
-        let knobs = if *kind == FaultKind::NoSpace { "knobs.wal_segment_bytes = 1024" } else { "" };
-        let fault = &pass(&steps, &format!("{knobs}\nworkload.ops_per_second = 20")).impact.faults[0];
+        let fault = &pass(&steps, "workload.ops_per_second = 20").impact.faults[0];
         assert_eq!(fault.kind, kind.name());
         assert_near(fault.duration_ms, if kind.is_instant() { 0 } else { 2_000 }, 200);
     }
@@ -103,7 +103,7 @@ fn values_and_faults_can_be_typed_as_people_do() {
         faults = [{ kind = 'kill', every = '3s', duration = '2s' }, { kind = 'loss', at = 0, strength = '30%' }]";
     let plain = "nodes = 5\nphases.faults = '10s'\nnetwork.loss_permille = 3\ndisk.pages_permille = 0\n\
         knobs = { quota_bytes = 1572864, compress_values = 1, corrupt_check = '24h' }\nworkload.value_bytes = 1000\n\
-        faults = [{ kind = 'crash', at = ['3s', '6s'], duration = '2s' }, { kind = 'loss', at = 0, strength = 300 }]";
+        faults = [{ kind = 'kill', at = ['3s', '6s'], duration = '2s' }, { kind = 'loss', at = 0, strength = 300 }]";
     assert_eq!(scenario(typed), scenario(plain));
     for (place, racks, members) in
         [("majority", "", 3), ("minority", "", 2), ("majority", "racks.majority = ['m1']", 1)]

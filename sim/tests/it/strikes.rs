@@ -52,7 +52,7 @@ fn each_kind_strikes_its_targets_and_stops_no_other_member() {
         assert!(report.impact.faults.iter().all(|it| (it.start_ms, it.duration_ms) == (500, duration_ms)), "{fault}");
         let stopped: &[u64] = match kind {
             PowerLoss => &[1, 2, 3, 4, 5],
-            Crash | Restart | WriteError | SyncError | RotTail | Rot | MisdirectedWrite | Wipe => &[2, 4],
+            Crash | Kill | Restart | WriteError | SyncError | RotTail | Rot | MisdirectedWrite | Wipe => &[2, 4],
             _ => &[],
         };
         assert_eq!((Vec::from_iter(died), cut.len()), (stopped.to_vec(), 0), "{fault}");
@@ -110,4 +110,16 @@ fn a_run_says_where_a_fault_did_less_than_its_entry() {
         let warnings = strike(&faults, "", 1).report.warnings;
         assert!(warnings.last().is_some_and(|what| what.contains(expected)), "{faults}: {warnings:?}");
     }
+}
+
+#[test]
+fn a_timed_fault_has_the_plain_variant_or_the_one_that_it_names_and_a_random_one_draws() {
+    let cut = |fields: &str, seed| strike(&format!("{{ kind = 'one-way-cut', place = 'm2', {fields} }}"), "", seed).cut;
+    for seed in 0..5 {
+        assert_eq!(cut("at = 0", seed), links(|from, _| from == 2));
+        assert_eq!(cut("at = 0, variant = 'incoming'", seed), links(|_, to| to == 2));
+        assert_eq!(cut("at = 0, variant = 'one-link-in'", seed).len(), 1);
+    }
+    let drawn = BTreeSet::from_iter((0..12).map(|seed| cut("per_minute = 120, duration = '10ms'", seed)));
+    assert!(drawn.contains(&links(|from, _| from == 2)) && drawn.contains(&links(|_, to| to == 2)), "{drawn:?}");
 }

@@ -39,15 +39,16 @@ impl Dialer for Members {
     }
 
     async fn dial(&self, machine: MachineId) -> Option<Self::Connection> {
-        let pid = self.pid(machine)?;
+        self.world.relays.wait_for_host(machine).await;
         let ports = self.world.ports_for(self.client, &[machine]).await?;
+        let pid = self.pid(machine)?;
         let mut connection = Endpoints::on_loopback(ports.into_iter()).connect(0).await.ok()?;
         connection.timeout = Duration::from_nanos(self.world.plan.workload.timeout_ns);
         Some((connection, pid))
     }
 
     fn is_closed(&self, machine: MachineId, (_, pid): &Self::Connection) -> bool {
-        self.pid(machine) != Some(*pid)
+        self.pid(machine) != Some(*pid) && !self.world.relays.is_silent(machine)
     }
 
     async fn send(&self, (mut connection, _): Self::Connection, request: Request) -> Outcome {

@@ -68,6 +68,9 @@ struct RealArgs {
     /// Print one line of JSON for each run
     #[arg(long)]
     json: bool,
+    /// Exit with status 4 if a run is inconclusive. This command always does; the flag is the same as for the others
+    #[arg(long = "deny-inconclusive")]
+    _deny_inconclusive: bool,
     /// Further flags for every member
     #[arg(last = true, value_name = "FLAG")]
     flags: Vec<String>,

@@ -4,9 +4,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use detcd_core::types::LogIndex;
 use detcd_history::format::{ClusterEvent, What};
 use detcd_sim::faults::{Change, ClusterView, Driver, Episode, Schedule, Strike};
 use detcd_sim::machine::MachineId;
+use detcd_sim::scenario::kinds::Victim;
 use detcd_sim::scenario::{FaultKind, FaultSpec};
 use tokio::sync::Notify;
 
@@ -23,6 +25,34 @@ impl ClusterView for World {
 
     fn leader(&self) -> Option<MachineId> {
         World::leader(self)
+    }
+
+    fn is_member(&self, machine: MachineId) -> bool {
+        !self.servers.borrow().leaving.contains(&machine)
+    }
+
+    fn is_running(&self, machine: MachineId) -> bool {
+        self.servers.borrow().process(machine).pid().is_some()
+    }
+
+    fn commit_index(&self) -> LogIndex {
+        LogIndex(self.account.borrow().samples.iter().map(|sample| sample.applied).max().unwrap_or(0))
+    }
+
+    fn has_recovered(&self, machine: MachineId, index: LogIndex) -> bool {
+        // A start clears the status, so it and the latest sample are those of the running process.
+        let has_leader = self.statuses.borrow().get(&machine).is_some_and(|(_, leader)| *leader != 0);
+        let applied = self.account.borrow().samples.iter().rfind(|it| it.machine == machine).map(|it| it.applied);
+        let is_stopping = self.servers.borrow().members[machine].is_stopping();
+        has_leader && !is_stopping && applied >= Some(index.0) || !self.is_member(machine)
+    }
+
+    fn hits_on(&self, kind: FaultKind, machine: MachineId) -> u64 {
+        self.relays.hits.borrow().get(machine.place()).map_or(0, |hits| hits.of(kind))
+    }
+
+    fn hits_between(&self, kind: FaultKind, from: MachineId, to: MachineId) -> u64 {
+        self.relays.network.borrow().hits(kind, from, to)
     }
 }
 
@@ -73,17 +103,28 @@ impl Nemesis {
         self.world.account.borrow_mut().deviations = self.driver.borrow().schedule().deviations();
     }
 
+    /// Judges the effects of the strikes that have ended, and counts those that have had one so far.
+    fn count_effects(&self) {
+        self.driver.borrow_mut().settle(&*self.world, |_| false);
+        let driver = self.driver.borrow();
+        let mut faults = driver.schedule().faults_met();
+        for strike in driver.schedule().active().filter(|it| driver.schedule().is_met(it.number, &*self.world)) {
+            *faults.entry(strike.fault.kind.name()).or_default() += 1;
+        }
+        self.world.account.borrow_mut().faults = faults;
+    }
+
     pub fn active(&self) -> Vec<Strike> {
         self.driver.borrow().schedule().active().cloned().collect()
     }
 
     /// Starts a fault that is not in the schedule, and returns its machines.
-    pub fn inject(&self, spec: &FaultSpec, fault: Episode) -> Vec<MachineId> {
+    pub fn inject(&self, spec: &FaultSpec, fault: Episode) -> Result<Vec<MachineId>, String> {
         let (machines, changes) =
             self.driver.borrow_mut().inject(spec.clone(), fault, &*self.world).unwrap_or_default();
         self.make(changes);
         self.timers_changed.notify_one();
-        machines
+        self.driver.borrow().schedule().check_start(&fault).map(|()| machines)
     }
 
     /// Ends the strike with this number before its time.
@@ -101,8 +142,11 @@ impl Nemesis {
             let new_id = || self.world.log.new_id().into();
             let number = *self.numbers.borrow_mut().entry(strike.number).or_insert_with(new_id);
             record(&self.world, number, &strike, is_active);
-            switch(&self.world, self.driver.borrow().schedule(), &strike, is_active);
+            if !self.world.plan.has_inert_faults {
+                switch(&self.world, self.driver.borrow().schedule(), &strike, is_active);
+            }
         }
+        self.count_effects();
     }
 }
 
@@ -117,12 +161,19 @@ fn record(world: &World, number: u64, strike: &Strike, is_active: bool) {
 
 /// Applies or reverts a strike.
 fn switch(world: &World, schedule: &Schedule, strike: &Strike, is_active: bool) {
-    match strike.fault.kind {
-        kind if kind.cuts_links() => world.relays.network.borrow_mut().set_cut(&strike.links, is_active),
-        FaultKind::Loss | FaultKind::Delay => world.relays.network.borrow_mut().impair(schedule.impairments()),
-        kind => {
+    match strike.fault.kind.victim() {
+        Victim::Links => world.relays.network.borrow_mut().set_cut(&strike.links, is_active),
+        Victim::Messages => world.relays.network.borrow_mut().impair(schedule.impairments()),
+        victim => {
+            let step = if is_active { 1 } else { -1 };
             for machine in MachineId::first(world.machine_count()).filter(|machine| strike.affects(*machine)) {
-                count(world, kind, machine, if is_active { 1 } else { -1 });
+                if is_active && victim != Victim::Clients && world.is_running(machine) {
+                    world.relays.record_hit(strike.fault.kind, machine);
+                }
+                if strike.silences_host() {
+                    world.relays.silences.borrow_mut().get_mut(machine.place()).into_iter().for_each(|it| *it += step);
+                }
+                count(world, strike.fault.kind, machine, step);
                 world.reconcile(machine);
             }
         }
@@ -134,7 +185,7 @@ fn switch(world: &World, schedule: &Schedule, strike: &Strike, is_active: bool) 
 fn count(world: &World, kind: FaultKind, machine: MachineId, step: i32) {
     let member = &mut world.servers.borrow_mut().members[machine];
     match kind {
-        FaultKind::Crash | FaultKind::PowerLoss => member.crashes += step,
+        FaultKind::Crash | FaultKind::Kill | FaultKind::PowerLoss => member.crashes += step,
         FaultKind::Restart => member.restarts += step,
         FaultKind::Pause => member.pauses += step,
         FaultKind::ClientCut => world.relays.client_cuts.borrow_mut()[machine.place()] += step,

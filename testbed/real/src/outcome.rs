@@ -1,7 +1,7 @@
 //! The verdict, the impact and the report of a run. They are computed from its history file, after the processes are
 //! gone, so that checking takes no CPU time from them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -38,12 +38,12 @@ pub struct Outcome {
     ending: Option<Ending>,
     is_interrupted: bool,
     /// Why the run has tested too little.
-    inconclusive: Option<&'static str>,
+    inconclusive: Option<String>,
     /// Where the files are, if they were kept.
     directory: Option<PathBuf>,
 }
 
-/// Counts the faults and leader changes of a history, and measures their impact.
+/// Counts the leader changes of a history, and measures the impact.
 fn measure(lines: &[TraceLine], plan: &Plan, account: &Account) -> RunReport {
     let mut meter = Meter::with_overview();
     meter.add_regions(plan);
@@ -51,7 +51,6 @@ fn measure(lines: &[TraceLine], plan: &Plan, account: &Account) -> RunReport {
     // The time of the plan begins when the cluster is ready.
     meter.start(0);
     account.steps.iter().for_each(|step| meter.add_step(step.clone()));
-    let mut kinds = BTreeMap::new();
     let mut terms = BTreeSet::new();
     for line @ TraceLine { at, facts, .. } in lines {
         while let Some(sample) = samples.next_if(|sample| sample.at < *at) {
@@ -67,20 +66,15 @@ fn measure(lines: &[TraceLine], plan: &Plan, account: &Account) -> RunReport {
             _ => {}
         }
         line.add_to(&mut meter, *at);
-        if let Some((number, kind, _)) = facts.fault {
-            kinds.insert(number, kind.name());
-        }
         if let [Note::Role { term, .. }] = facts.notes[..] {
             terms.insert(term);
         }
     }
     let end = lines.last().map_or(0, |line| line.at);
-    let mut faults = BTreeMap::new();
-    kinds.into_values().for_each(|kind| *faults.entry(kind).or_default() += 1);
     let leader_changes = terms.len().saturating_sub(1) as u64;
     RunReport {
         sim_ms: end.div_ceil(1_000_000),
-        faults,
+        faults: account.faults.clone(),
         leader_changes,
         impact: meter.finish_plan(end, plan, |op| !account.skipped.contains(&op.id) && account.throttle.admits(op)),
         ..RunReport::default()
@@ -117,17 +111,16 @@ impl Outcome {
         history.ending = history.ending.or(ending_of(&run));
         let checked = history.checked.clone();
         let ending = history.ending.clone();
-        let has_faults = source.scenario.settled(setup.seed).faults.is_some_and(|faults| !faults.is_empty());
-        let is_idle = has_faults && run.faults.is_empty();
+        run.tested.has_calls = checked.acknowledged > 0;
+        run.tested.left_out = setup.left_out.iter().cloned().collect();
+        run.tested.untested_bounds.clone_from(&run.untested);
+        if !has_all_faults {
+            // The minima are for the whole scenario.
+            run.tested.shortfalls.clear();
+        }
+        let unchecked = (checked.exit_status() == EXIT_NOT_JUDGED).then(|| checked.detail.clone().unwrap_or_default());
         let has_passed = ending.is_none() && !is_interrupted;
-        // The minima are for the whole scenario.
-        let is_short = !run.shortfalls.is_empty() && has_all_faults;
-        let reasons = [
-            (is_idle, "inconclusive: none of the scenario's faults took place"),
-            (is_short, "inconclusive: [expect] is not met"),
-            (!run.untested.is_empty(), "inconclusive: bounds of [expect] are untested"),
-        ];
-        let inconclusive = reasons.into_iter().find_map(|(applies, why)| (applies && has_passed).then_some(why));
+        let inconclusive = if has_passed { run.why_inconclusive().or(unchecked) } else { None };
         let outcome = Outcome { setup, run, checked, ending, is_interrupted, inconclusive, directory: None };
         if !keep && matches!(outcome.exit_status(), 0 | EXIT_INTERRUPTED) {
             let removed = std::fs::remove_dir_all(&directory);
@@ -136,7 +129,8 @@ impl Outcome {
         let mut run = Observed { scenario: source.toml.clone(), ..Observed::of_history(outcome.title(), history) };
         run.path = Some(directory.join(HISTORY));
         run.impact = Some(outcome.run.impact.clone());
-        let warnings = run.warning.into_iter().chain(inconclusive.map(String::from)).chain(outcome.left_out());
+        let inconclusive = outcome.inconclusive.as_ref().map(|why| format!("inconclusive: {why}"));
+        let warnings = run.warning.into_iter().chain(inconclusive).chain(outcome.left_out());
         run.warning = warnings.chain(outcome.run.warnings.clone()).reduce(|one, other| format!("{one}; {other}"));
         write_report(&[Origin::Observed(Box::new(run))], &directory.join(REPORT))?;
         Ok(Outcome { directory: Some(directory), ..outcome })
@@ -155,6 +149,7 @@ impl Outcome {
         }
     }
 
+    /// Returns the verdict as the JSON has it.
     fn word(&self) -> &'static str {
         match self.exit_status() {
             EXIT_INTERRUPTED => "interrupted",
@@ -171,7 +166,7 @@ impl Outcome {
     /// Names what the scenario has, and this level has not.
     pub fn left_out(&self) -> Option<String> {
         let names = Vec::from_iter(self.setup.left_out.iter().cloned());
-        (!names.is_empty()).then(|| format!("left out: {}", names.join(", ")))
+        (!names.is_empty()).then(|| format!("not tested, because this level leaves them out: {}", names.join(", ")))
     }
 
     fn file(&self, name: &str) -> Option<String> {
@@ -195,16 +190,20 @@ impl Outcome {
             repro: self.file(HISTORY),
             ..RunResult::default()
         };
-        let why = self.inconclusive.or(self.checked.detail.as_deref()).unwrap_or(self.word());
-        let is_unjudged = row.verdict == Verdict::Ok && self.exit_status() != 0;
-        let untested = Vec::from_iter(is_unjudged.then(|| why.to_string()));
-        let measured = Measurements { impact: self.run.impact.clone(), untested, ..Measurements::default() };
+        let interruption = self.is_interrupted.then(|| "the run was interrupted".to_string());
+        let measured = Measurements {
+            impact: self.run.impact.clone(),
+            inconclusive: self.inconclusive.clone().or(interruption),
+            not_tested: self.run.not_tested(),
+            ..Measurements::default()
+        };
         RunRecord { row, measured: Some(measured), ..RunRecord::default() }
     }
 
     pub fn json(&self) -> String {
         let Outcome { setup, run, checked, ending, .. } = self;
-        let detail = ending.as_ref().map(|it| &*it.detail).or(checked.detail.as_deref()).or(self.inconclusive);
+        let inconclusive = self.inconclusive.as_ref().map(|why| format!("inconclusive: {why}"));
+        let detail = ending.as_ref().map(|it| &it.detail).or(checked.detail.as_ref()).or(inconclusive.as_ref());
         let all = json!({
             "scenario": run.scenario, "seed": setup.seed, "server": setup.program.to_string_lossy(),
             "flags": setup.flags, "left_out": setup.left_out, "verdict": self.word(),
@@ -212,6 +211,7 @@ impl Outcome {
             "unjudged": checked.unjudged, "wall_ms": run.sim_ms, "ops": run.ops, "deaths": checked.deaths,
             "faults": run.faults, "leader_changes": run.leader_changes, "shortfalls": run.shortfalls,
             "untested": run.untested, "warnings": run.warnings,
+            "inconclusive": self.inconclusive, "not_tested": run.not_tested(),
             "impact": run.impact, "history": self.file(HISTORY), "report": self.file(REPORT),
         });
         all.to_string()
@@ -220,13 +220,17 @@ impl Outcome {
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}: {}", self.title(), self.ending.as_ref().map_or(self.word().into(), describe))?;
+        let inconclusive = self.inconclusive.as_ref().map(|why| format!("inconclusive: {why}"));
+        let verdict = self.ending.as_ref().map(describe).or(inconclusive);
+        writeln!(f, "{}: {}", self.title(), verdict.as_deref().unwrap_or(self.word()))?;
         if self.ending.is_none() {
-            self.inconclusive.iter().try_for_each(|why| writeln!(f, "  {why}"))?;
             writeln!(f, "  {}", self.checked.to_string().trim_start_matches("ok: "))?;
             self.run.shortfalls.iter().try_for_each(|what| writeln!(f, "  less than expected: {what}"))?;
         }
-        self.run.untested.iter().chain(&self.run.warnings).try_for_each(|what| writeln!(f, "  warning: {what}"))?;
+        let unmet = &self.run.tested.unmet;
+        let mut warnings = self.run.warnings.iter().filter(|what| !unmet.contains(what));
+        warnings.try_for_each(|what| writeln!(f, "  warning: {what}"))?;
+        unmet.iter().try_for_each(|what| writeln!(f, "  not tested: {what}"))?;
         self.left_out().iter().try_for_each(|names| writeln!(f, "  {names}"))?;
         if let Some((report, history)) = self.file(REPORT).zip(self.file(HISTORY)) {
             writeln!(f, "  report:  {report}")?;

@@ -10,10 +10,12 @@ use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use detcd_sim::faults::Hits;
 use detcd_sim::machine::MachineId;
 use detcd_sim::network::{Network, Topology};
 use detcd_sim::plan::Plan;
 use detcd_sim::prng::{Prng, nth};
+use detcd_sim::scenario::FaultKind;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -34,6 +36,10 @@ pub struct Relays {
     pub network: RefCell<Network>,
     /// For each member, how many faults cut it off from the clients.
     pub client_cuts: RefCell<Vec<i32>>,
+    /// For each member, how many faults keep its host silent. Nothing passes to or from it, not even a reset.
+    pub(crate) silences: RefCell<Vec<i32>>,
+    /// For each member, the effects of faults on its process and on its clients' packets.
+    pub(crate) hits: RefCell<Vec<Hits>>,
     /// To be notified when a cut ends.
     pub healed: Notify,
     /// The latest process of each member.
@@ -60,6 +66,8 @@ impl Relays {
         Rc::new(Relays {
             network: Network::new(Prng::new(seed), &plan.topology).into(),
             client_cuts: vec![0; plan.nodes.count()].into(),
+            silences: vec![0; plan.nodes.count()].into(),
+            hits: vec![Hits::default(); plan.nodes.count()].into(),
             healed: Notify::new(),
             pids: vec![None; plan.nodes.count()].into(),
             topology: plan.topology.clone(),
@@ -91,6 +99,7 @@ impl Relays {
         port: u16,
         region: Option<u32>,
     ) -> io::Result<()> {
+        timeout(DIAL_TIMEOUT, self.wait_for_host(machine)).await?;
         let mut far = dial(port).await?;
         let links = match region {
             Some(region) => [false, true].map(|is_response| Link::Client { region, machine, is_response }),
@@ -148,15 +157,41 @@ impl Relays {
         }
     }
 
-    async fn wait_until_open(&self, links: &[Link]) {
-        let is_cut = |link: &Link| match *link {
-            Link::Peer { from, to } => self.network.borrow().is_cut(from, to),
-            Link::Client { region, machine, .. } => {
-                self.client_cuts.borrow()[machine.place()] > 0
-                    || self.topology.cuts_client(&self.network.borrow(), region, machine)
+    /// Returns whether a fault keeps the host of a member silent.
+    pub(crate) fn is_silent(&self, machine: MachineId) -> bool {
+        self.silences.borrow().get(machine.place()) > Some(&0)
+    }
+
+    /// Waits while the host of a member is silent.
+    pub(crate) async fn wait_for_host(&self, machine: MachineId) {
+        while self.is_silent(machine) {
+            self.healed.notified().await;
+        }
+    }
+
+    /// Counts an effect of a fault on a member.
+    pub(crate) fn record_hit(&self, kind: FaultKind, machine: MachineId) {
+        self.hits.borrow_mut().get_mut(machine.place()).into_iter().for_each(|hits| hits.record(kind));
+    }
+
+    /// Returns whether a segment has to wait, and counts that as an effect of the cut.
+    fn holds(&self, link: &Link) -> bool {
+        match *link {
+            Link::Peer { from, to } => {
+                self.network.borrow_mut().blocks(from, to) || self.is_silent(from) || self.is_silent(to)
             }
-        };
-        while links.iter().any(is_cut) {
+            Link::Client { machine, .. } if self.client_cuts.borrow()[machine.place()] > 0 => {
+                self.record_hit(FaultKind::ClientCut, machine);
+                true
+            }
+            Link::Client { region, machine, .. } => {
+                self.is_silent(machine) || self.topology.cuts_client(&self.network.borrow(), region, machine)
+            }
+        }
+    }
+
+    async fn wait_until_open(&self, links: &[Link]) {
+        while links.iter().any(|link| self.holds(link)) {
             self.healed.notified().await;
         }
     }

@@ -45,6 +45,13 @@ pub struct Member {
     stopping_since: Option<Instant>,
 }
 
+impl Member {
+    /// Returns whether the process has been asked to shut down.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping_since.is_some()
+    }
+}
+
 /// A change of a member's process.
 pub enum Change {
     Started,

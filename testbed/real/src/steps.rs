@@ -150,7 +150,15 @@ impl Stage for Processes<'_> {
             if let Request::Compact(compaction) = &call.request {
                 let _ = timeout(TIMEOUT, world.wait_until(|| world.reported.get() >= compaction.revision)).await;
             }
-            let _ = inputs.send((call.step, Input::Reply(calls.call(call).await)));
+            let step = call.step;
+            let successor = if let Request::MoveLeader(it) = &call.request { Some(it.target_id) } else { None };
+            let reply = calls.call(call).await;
+            // The next step may name the leader, which is known only from polling.
+            if successor.is_some() && reply.is_ok() {
+                let has_moved = || world.leader().map(|machine| world.all_ids()[machine]) == successor;
+                let _ = timeout(TIMEOUT, world.wait_until(has_moved)).await;
+            }
+            let _ = inputs.send((step, Input::Reply(reply)));
         });
     }
 
@@ -161,7 +169,7 @@ impl Stage for Processes<'_> {
     }
 
     fn inject(&mut self, spec: &FaultSpec, fault: Episode) -> Result<Vec<MachineId>, String> {
-        Ok(self.nemesis.inject(spec, fault))
+        self.nemesis.inject(spec, fault)
     }
 
     fn end_strike(&mut self, number: usize) {

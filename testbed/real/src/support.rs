@@ -38,6 +38,9 @@ pub fn setup(scenario: &Scenario, seed: u64, program: &Path, extra_flags: &[Stri
     let scenario = &scenario.without_short_runs();
     let mut plan = Plan::draw(scenario, seed, &RunOptions::default());
     let settled = scenario.settled(seed);
+    // The knobs that a fault implies are left out with that fault.
+    let knobs = if scenario.swarm { settled.knobs.clone() } else { scenario.knobs.clone() };
+    let settled = Scenario { knobs, ..settled };
     let LeftOut { names: left_out, templates, .. } = Level::Real.left_out(&settled);
     plan.faults.retain(|fault| !templates.contains(&fault.template()));
     plan.ops.retain(|op| !matches!(op.kind, Admin | Alarm { .. } | AlarmOff { .. } | HashKv));

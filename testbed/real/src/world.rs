@@ -18,7 +18,7 @@ use detcd_sim::impact::{Due, StepResult};
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::plan::{Plan, Throttle};
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::relay::{Relays, dial};
 use crate::servers::{Change, Member, Servers};
@@ -34,6 +34,8 @@ pub struct Account {
     /// The IDs of the planned operations that this level leaves out, once their requests are known.
     pub skipped: BTreeSet<u64>,
     pub deviations: Vec<Deviation>,
+    /// The number of faults of each kind that had an effect.
+    pub faults: BTreeMap<&'static str, u64>,
     pub throttle: Throttle,
     pub steps: Vec<StepResult>,
     /// The members' statuses, for the overview.
@@ -82,6 +84,8 @@ impl World {
 
     /// Returns the ports on which `client` reaches `members`, or `None` if the first of them does not listen.
     pub(crate) async fn ports_for(&self, client: u32, members: &[MachineId]) -> Option<Vec<u16>> {
+        let connect_timeout = Duration::from_nanos(self.plan.workload.timeout_ns);
+        timeout(connect_timeout, self.relays.wait_for_host(members[0])).await.ok()?;
         let own_ports = self.servers.borrow().client_ports();
         // A relay accepts connections while its member refuses them, which would make a call indeterminate.
         dial(own_ports[members[0]]).await.ok()?;

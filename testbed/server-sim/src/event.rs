@@ -13,6 +13,7 @@ use detcd_sim::faults::{Deviation, Episode};
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, WatcherId};
 use detcd_sim::impact::{Due, StepResult};
 use detcd_sim::machine::MachineId;
+use detcd_sim::scenario::Variant;
 use detcd_sim::workload::PlannedOp;
 
 #[derive(Debug)]
@@ -29,6 +30,8 @@ pub(crate) enum Event {
     Unconnected(Due, Request),
     /// A step of the scenario has ended.
     StepEnded(StepResult),
+    /// The strike with this number is over, and has had no effect on the members.
+    FaultHadNoEffect(usize),
     /// The fault phase is over, and has differed from the scenario in these ways.
     Deviated(Vec<Deviation>),
     /// A member received or answered a call of a user's program. The status is that of an indeterminate outcome.
@@ -60,6 +63,7 @@ pub(crate) enum Event {
     Fault {
         index: usize,
         fault: Episode,
+        variant: Option<Variant>,
         machine: Option<MachineId>,
         is_active: bool,
         cut: Vec<(MachineId, MachineId)>,

@@ -154,6 +154,7 @@ async fn script(world: Arc<World>) {
     ending::converge(&clients).await;
     ending::check_links(&world).await;
     clients.finish().await;
+    nemesis.settle_all();
     world.emit(Event::Deviated(nemesis.schedule().deviations()));
     world.emit(Event::HistoryEnded);
     clients::locks::abandon(&clients, nth(world.settings.draw, 3)).await;

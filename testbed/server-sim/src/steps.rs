@@ -121,7 +121,8 @@ impl Stage for Servers<'_> {
     }
 
     fn inject(&mut self, spec: &FaultSpec, fault: Episode) -> Result<Vec<MachineId>, String> {
-        Ok(self.nemesis.start_unplanned(spec, fault).unwrap_or_default())
+        let machines = self.nemesis.start_unplanned(spec, fault).unwrap_or_default();
+        self.nemesis.schedule().check_start(&fault).map(|()| machines)
     }
 
     fn end_strike(&mut self, number: usize) {

@@ -2,6 +2,7 @@
 
 mod backups;
 mod ci_record;
+mod conformance;
 mod data_dir;
 mod differential;
 mod etcd_client;

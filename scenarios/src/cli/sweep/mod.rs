@@ -155,7 +155,7 @@ fn table(axis: &Axis, variants: &[Variant]) -> String {
             }
         }
     }
-    rows.push(row("valid runs", &|it| it.valid.to_string()));
+    rows.push(row("tested runs", &|it| it.valid.to_string()));
     rows.push(row("failed runs", &|it| it.failures.to_string()));
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let name = if axis.steps > 1 { format!("{}: ", variants[0].source.scenario.name) } else { String::new() };

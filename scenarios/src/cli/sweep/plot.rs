@@ -34,7 +34,7 @@ pub(super) fn svg(axis: &Axis, series: &[&[Variant]]) -> String {
     svg += &format!("by {title}</text>\n<text x='16' y='46'>Lower is better. ");
     svg += &format!("Line: median of {seeds} seeds. Band: up to their 90th percentile.");
     if series.iter().copied().flatten().any(is_doubtful) {
-        svg += " Hollow point: some runs failed or are not valid.";
+        svg += " Hollow point: some runs failed or are inconclusive.";
     }
     svg += "</text>\n";
     for index in 0..FIGURES.len() {

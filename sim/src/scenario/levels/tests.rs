@@ -24,18 +24,10 @@ fn names(level: Level, text: &str) -> Vec<String> {
 }
 
 #[test]
-fn each_kind_of_fault_is_in_exactly_one_row() {
-    let rows = TABLE.iter().flat_map(|(features, _)| if let Faults(kinds) = features { *kinds } else { &[] });
-    let mut kinds: Vec<FaultKind> = rows.copied().collect();
-    kinds.sort();
-    assert_eq!(kinds, FaultKind::ALL);
-}
-
-#[test]
 fn each_setting_of_the_table_is_one_that_a_scenario_can_use() {
     let used =
         [EVERYTHING, "program = {}", "drills = true", "steps = [{}]"].map(|text| unchecked(text).settings()).concat();
-    for name in TABLE.iter().flat_map(|(features, _)| if let Settings(names) = features { *names } else { &[] }) {
+    for name in TABLE.iter().flat_map(|(features, ..)| if let Settings(names) = features { *names } else { &[] }) {
         assert!(used.iter().any(|(setting, _)| setting == name), "{name}");
     }
     let knobs = crate::scenario::KnobSpec::default().fields();

@@ -29,7 +29,7 @@ const REQUESTS: [&str; 13] = [
     "endpoint",
 ];
 /// Those of the other commands, besides the kinds of faults.
-const OTHERS: [&str; 10] = ["fill", "rate", "start", "stop", "kill", "partition", "heal", "resume", "cancel", "sleep"];
+const OTHERS: [&str; 9] = ["fill", "rate", "start", "stop", "partition", "heal", "resume", "cancel", "sleep"];
 pub(super) const ALARMS: [&str; 2] = ["nospace", "corrupt"];
 /// How long `restart` keeps a member down by default.
 const RESTART_MS: u64 = 1_000;
@@ -295,12 +295,14 @@ fn entry(field: &str, word: &str) -> String {
     format!("{} = {}", toml::Value::from(field), word.parse().unwrap_or_else(|_| toml::Value::from(word)))
 }
 
-/// Parses `[PLACE] [to PLACE] [via PLACE] [by STRENGTH] [for TIME] [flapping TIME]`.
+/// Parses `[PLACE] [to PLACE] [via PLACE] [as VARIANT] [by STRENGTH] [for TIME] [flapping TIME]`.
 fn fault(kind: FaultKind, words: &[&str], default_duration_ms: Option<Span>) -> Result<Command, String> {
     let is_amount = |word: &str| word.starts_with(|c: char| c.is_ascii_digit());
     let takes_amount = |word: &str| ["by", "for", "flapping"].contains(&word);
     let starts_clause = |before: &str, word: &str| {
-        takes_amount(word) || ["on", "to", "from", "via"].contains(&word) || is_amount(word) && !takes_amount(before)
+        takes_amount(word)
+            || ["on", "to", "from", "via", "as"].contains(&word)
+            || is_amount(word) && !takes_amount(before)
     };
     let mut entries = vec![entry("kind", kind.name())];
     let mut places = [None, None, None];
@@ -317,6 +319,7 @@ fn fault(kind: FaultKind, words: &[&str], default_duration_ms: Option<Span>) -> 
                 return Err("expected `one-way-cut SENDER to RECEIVER`".into());
             }
             ["to" | "from", rest @ ..] => set_place(1, rest)?,
+            ["as", rest @ ..] => entries.push(entry("variant", &rest.concat().to_ascii_lowercase())),
             ["via", rest @ ..] => set_place(2, rest)?,
             [word @ ("for" | "flapping"), rest @ ..] if parse_duration_us(&rest.concat()).is_none() => {
                 return Err(format!("`{word}` needs a time with a unit, such as 5s"));

@@ -35,7 +35,7 @@ fn other_spellings_mean_the_same() {
     for pair in [
         ["etcdctl get --rev 3 \"a b\"", "get a\\x20b --rev=3"],
         ["txn mod(\"a\") > \"0\" then put a 'and'", "txn if mod(a) > 0 then put a \\x61nd end"],
-        ["KILL m1 and m2", "crash all m1, m2"],
+        ["KILL m1 and m2", "kill all m1, m2"],
         ["loss 30% on m1 for 1 minute", "loss m1 by 300 for 60s"],
         ["partition m1 from followers", "isolate m1 to all followers"],
         ["restart m1", "stop m1 for 1s"],

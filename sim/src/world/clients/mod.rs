@@ -99,6 +99,6 @@ impl ClientSide<'_, '_> {
         let is_partitioned = plan.topology.cuts_client(&self.cluster.network, owner, machine)
             && owner < plan.workload.clients
             && self.run.now() < plan.heal_at;
-        self.cluster[machine].service.is_reachable() && !is_partitioned
+        self.cluster[machine].service.lets_pass() && !is_partitioned
     }
 }

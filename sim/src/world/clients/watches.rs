@@ -287,7 +287,7 @@ impl ClientSide<'_, '_> {
     /// Breaks the streams of a member that clients can no longer reach. That includes those whose opening is in flight,
     /// or is deferred by a pause. Otherwise a stream could continue later with a gap.
     pub(in crate::world) fn break_streams_at(&mut self, machine: MachineId) {
-        self.break_streams(|_, session| session.machine == machine);
+        self.break_streams(|side, session| session.machine == machine && !side.cluster[machine].service.lets_pass());
     }
 
     /// Does the same for the streams that a partition cuts.
@@ -359,6 +359,7 @@ mod tests {
             world.clients.sessions[open].is_open = true;
         }
         assert!(world.cluster[M1].service.streams.is_empty(), "the member has not heard of it");
+        world.cluster[M1].service.cut();
         world.client_side().break_streams_at(M1);
         assert_eq!([0, 1, 2].map(|place: usize| world.clients.sessions[place].is_broken), [true, false, false]);
     }

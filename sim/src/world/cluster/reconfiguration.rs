@@ -156,8 +156,8 @@ impl World<'_> {
 
     /// Restarts a wiped member as a joiner, as `--auto-replace` does for most machines. Returns whether it did.
     pub(super) fn replace_directory(&mut self, machine: MachineId) -> bool {
-        let draw = self.run.prng.draw(Domain::Node, &[machine.word(), 0, 3]);
-        let has_flag = permille(draw, 700) && self.cluster.membership.binds && self.cluster.membership.lists(machine);
+        let membership = &self.cluster.membership;
+        let has_flag = !self.cluster[machine].drive.damages.stays_down && membership.binds && membership.lists(machine);
         let Some(mut members) = self.fetch_members(machine).filter(|_| has_flag) else { return false };
         self.run.record.say(|| format!("{machine} moves its data aside, and joins again"));
         self.run.mark(Mark::DirectoryReplaced);

@@ -11,6 +11,7 @@ use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{IoEvent, Observation, Task};
 use crate::prng::{Domain, below, nth};
+use crate::scenario::FaultKind;
 use crate::tag;
 use crate::world::World;
 use crate::world::event::Event;
@@ -37,7 +38,10 @@ impl World<'_> {
         let host = &mut self.cluster[machine];
         host.process.boot += 1;
         let draw = self.run.prng.draw(Domain::Node, &[machine.word(), u64::from(host.process.boot), 1]);
-        let rate_ppm = self.run.plan.clock_ppm[machine];
+        let rate_ppm = host.clock.rate_ppm();
+        if rate_ppm != self.run.plan.clock_ppm[machine] {
+            host.hits.record(FaultKind::ClockSkew);
+        }
         // The origin of a monotonic clock is arbitrary.
         host.clock = Clock::new(self.run.now(), below(draw, 1_000_000 * MS), rate_ppm);
         let mut config = self.run.plan.nodes[machine].clone();
@@ -77,6 +81,9 @@ impl World<'_> {
     pub(in crate::world) fn kill(&mut self, machine: MachineId, death: Death) {
         let draw = self.run.prng.draw(Domain::Crash, &[machine.word(), self.run.now()]);
         let odds = self.run.plan.disk.crash;
+        if death == Death::Power && self.cluster[machine].drive.disk.has_ignored_sync() {
+            self.cluster[machine].hits.record(FaultKind::SyncIgnored);
+        }
         if !self.cluster[machine].is_up() {
             if death == Death::Power {
                 self.run
@@ -97,7 +104,9 @@ impl World<'_> {
         let event = IoEvent::Down { disk: &host.drive.disk, status: &status, view: &view };
         self.run.observe(Observation::Io { machine, event });
         self.run.observe(Observation::Crashed { machine });
-        self.cluster.hint_peers(&mut self.run, machine, false);
+        if self.cluster[machine].service.silences == 0 {
+            self.cluster.hint_peers(&mut self.run, machine, false);
+        }
         self.report_conditions();
     }
 

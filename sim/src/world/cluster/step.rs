@@ -287,8 +287,7 @@ impl World<'_> {
         if let Some(fates) = &mut self.run.stats.fates {
             fates.insert(MessageKey { from, to, ms: self.run.time.now() / 1_000_000, position }, fate);
         }
-        if fate.lost || self.cluster.network.is_cut(from, to) {
-            self.message_is_lost(from, to);
+        if fate.lost || self.cluster.network.blocks(from, to) {
             self.run.record.fact(|facts| facts.lost.push(to));
             self.run.record.fact(|facts| facts.io.push(Io::Dropped));
             self.run.record.say(|| "which is lost".into());
@@ -307,7 +306,7 @@ impl World<'_> {
     pub(in crate::world) fn frame_arrives(&mut self, from: Departure, to: MachineId, frame: Frame) {
         let arrives = self.cluster[to].is_up()
             && self.cluster[from.machine].process.let_go(&from)
-            && !self.cluster.network.is_cut(from.machine, to);
+            && !self.cluster.network.blocks(from.machine, to);
         if arrives && self.lost_message.take_if(|event| *event == self.run.record.events + 1).is_none() {
             self.run.begin(tag::FRAME, Some(to));
             self.run.record.fact(|facts| facts.from = Some(from.machine));
@@ -360,8 +359,7 @@ impl World<'_> {
         if !host.process.is_running_as(boot) {
             return;
         }
-        if let Some(until) = host.drive.stalls(self.run.now()) {
-            host.drive.met.actions += 1;
+        if let Some(until) = host.drive.holds_back(self.run.now()) {
             let at = until + nth(op.0, self.run.now()) % 1_000_000;
             self.run.at(at, Event::DiskDone { machine, boot, op, reply: result, durable });
             return;
@@ -369,7 +367,7 @@ impl World<'_> {
         if let Some(durable) = &durable {
             host.drive.disk.complete(durable);
         }
-        if host.faults.is_blocked(self.run.now()) {
+        if host.holds_up_input(self.run.now()) {
             let durable = durable.filter(|durable| matches!(durable, Durable::Dropped { .. }));
             host.faults.deferred.push_back(Event::DiskDone { machine, boot, op, reply: result, durable });
             return;

@@ -10,6 +10,7 @@ use crate::history::MS;
 use crate::machine::MachineId;
 use crate::observe::Delay;
 use crate::prng::{Domain, below};
+use crate::scenario::FaultKind;
 use crate::world::event::Event;
 use crate::world::run::Run;
 
@@ -36,9 +37,13 @@ impl Cluster {
             step_ns += below(draw, 2 * SLICE_NS_MAX).saturating_sub(SLICE_NS_MAX);
             run.report_delay(Delay::Wakeup, step_ns);
         }
+        let due_at = at.max(run.now() + step_ns);
         if at < u64::MAX
-            && let Some((at, token)) = host.wakeups.plan(at.max(run.now() + step_ns))
+            && let Some((at, token)) = host.wakeups.plan(due_at)
         {
+            if at > due_at {
+                host.hits.record(FaultKind::LateWakeups);
+            }
             run.at(at, Event::Wake { machine, token });
         }
     }
@@ -47,6 +52,9 @@ impl Cluster {
     pub fn set_clock_rate(&mut self, run: &mut Run<'_>, machine: MachineId, rate_ppm: u64) {
         let host = &mut self[machine];
         host.clock.set_rate(run.now(), rate_ppm);
+        if host.is_up() && rate_ppm != run.plan.clock_ppm[machine] {
+            host.hits.record(FaultKind::ClockSkew);
+        }
         host.wakeups.reschedule();
         self.plan_wakeup(run, machine);
     }
@@ -55,6 +63,9 @@ impl Cluster {
     pub fn step_clock(&mut self, run: &mut Run<'_>, machine: MachineId, ahead_ns: u64) {
         let host = &mut self[machine];
         host.clock.step(run.now(), ahead_ns);
+        if host.is_up() {
+            host.hits.record(FaultKind::ClockStep);
+        }
         host.wakeups.reschedule();
         self.plan_wakeup(run, machine);
     }
@@ -100,13 +111,14 @@ impl Cluster {
             _ => return None,
         };
         let host = &mut self[machine];
-        (host.faults.is_blocked(now) && host.is_up()).then_some(&mut host.faults.deferred)
+        (host.is_up() && host.holds_up_input(now)).then_some(&mut host.faults.deferred)
     }
 
     /// Lets the step that a member has just taken last for a while, if the member is slow.
     pub fn occupy(&mut self, run: &mut Run<'_>, machine: MachineId) {
         let draw = || run.prng.draw(Domain::Read, &[machine.word(), run.now(), 0, 4]);
         if let Some(until) = self[machine].faults.occupy(run.now(), draw) {
+            self[machine].hits.record(FaultKind::SlowMember);
             run.at(until, Event::Idle { machine });
         }
     }

@@ -67,7 +67,7 @@ impl World<'_> {
     /// Decides whether `strike` is a crash that waits for a disk operation, and if so, sets its trigger.
     pub(super) fn delay_crash(&mut self, strike: &Strike) -> bool {
         let Strike { number, fault, machine, .. } = *strike;
-        let is_crash = matches!(fault.kind, FaultKind::Crash | FaultKind::PowerLoss);
+        let is_crash = matches!(fault.kind, FaultKind::Crash | FaultKind::Kill | FaultKind::PowerLoss);
         if !is_crash || fault.is_timed || !permille(nth(fault.draw, 2), 600) || !self.cluster[machine].is_up() {
             return false;
         }

@@ -7,9 +7,13 @@ use crate::faults::Strike;
 use crate::machine::MachineId;
 use crate::observe::Observation;
 use crate::prng::nth;
+use crate::scenario::Variant;
 use crate::world::World;
 use crate::world::cluster::host::Host;
 use crate::world::cluster::start_stop::Death;
+
+/// How many positions a timed fault tries.
+const TIMED_ATTEMPTS: u64 = 32;
 
 impl World<'_> {
     /// Cuts the power of the target and corrupts its disk. Does nothing, and says why, if that would exceed the
@@ -44,7 +48,13 @@ impl World<'_> {
         }
         self.report_before_damage(machine);
         self.keep_down(strike, vec![machine], Death::Power);
-        if !self.inflict(machine, damage, nth(fault.draw, 3), is_known) {
+        // A position may have no data whose damage could be detected.
+        let attempts = if fault.is_timed { TIMED_ATTEMPTS } else { 1 };
+        let mut draws = (0..attempts).map(|attempt| nth(fault.draw, 3 + attempt));
+        if draws.any(|draw| self.inflict(machine, damage, strike.variant, draw, is_known)) {
+            self.cluster[machine].hits.record(fault.kind);
+        } else {
+            self.run.record.say(|| "and its disk keeps everything".into());
             self.nemesis.schedule.dismiss(strike, "the member lost power, but its disk had no such data to corrupt");
         }
         Ok(())
@@ -52,17 +62,21 @@ impl World<'_> {
 
     /// Empties the disk of a member that is down, and that was wiped before.
     pub(in crate::world) fn wipe_again(&mut self, machine: MachineId) {
-        self.inflict(machine, Damage::Everything, 0, true);
+        self.inflict(machine, Damage::Everything, None, 0, true);
     }
 
     /// Returns whether the disk had anything to damage.
-    fn inflict(&mut self, machine: MachineId, damage: Damage, draw: u64, is_known: bool) -> bool {
+    fn inflict(
+        &mut self,
+        machine: MachineId,
+        damage: Damage,
+        variant: Option<Variant>,
+        draw: u64,
+        is_known: bool,
+    ) -> bool {
         let host = &mut self.cluster[machine];
         let is_emptied = damage == Damage::Everything;
-        let Some(what) = host.drive.suffer(damage, draw, host.process.boot) else {
-            self.run.record.say(|| "and its disk keeps everything".into());
-            return false;
-        };
+        let Some(what) = host.drive.suffer_as(damage, variant, draw, host.process.boot) else { return false };
         self.run.record.say(|| what);
         self.run.observe(Observation::Damaged { machine, is_emptied, is_known });
         self.cluster.membership.is_excluded[machine] |= is_emptied && self.cluster.membership.binds;

@@ -9,6 +9,7 @@ use crate::key_file::{KEYS, KeyFile};
 use crate::machine::MachineId;
 use crate::observe::{IoEvent, Observation};
 use crate::prng::{below, nth, permille};
+use crate::scenario::{FaultKind, Variant};
 use crate::tag;
 use crate::world::World;
 use crate::world::cluster::start_stop::Death;
@@ -35,9 +36,13 @@ impl World<'_> {
     }
 
     /// Puts another key at the top of the member's key file.
-    pub(super) fn change_key(&mut self, machine: MachineId, draw: u64) {
-        let Some(keys) = &mut self.cluster[machine].keys else { return };
-        let next = (0..).map(|attempt| draw_key(nth(draw, 10 + attempt))).find(|key| *key != keys.active).flatten();
+    pub(super) fn change_key(&mut self, machine: MachineId, variant: Option<Variant>, draw: u64) {
+        let host = &mut self.cluster[machine];
+        let Some(keys) = &mut host.keys else { return };
+        let turns_off = variant == Some(Variant::Plaintext) && keys.active.is_some();
+        let mut numbers = (0..).map(|attempt| 1 + below(nth(draw, 10 + attempt), KEYS));
+        let next = if turns_off { None } else { numbers.find(|key| Some(*key) != keys.active) };
+        host.hits.record(FaultKind::KeyChange);
         keys.previous.extend(std::mem::replace(&mut keys.active, next));
         keys.is_required &= next.is_some();
         self.run.after(RELOAD_NS, Event::KeysDue { machine });

@@ -25,13 +25,19 @@ impl World<'_> {
             return;
         }
         let draw = self.run.prng.draw(Domain::Node, &[machine.word(), self.run.now(), 4]);
-        let is_low = self.nemesis.schedule.affects(FaultKind::LowMemory, machine);
+        let is_struck = !self.run.plan.has_inert_faults;
+        let is_low = is_struck && self.nemesis.schedule.affects(FaultKind::LowMemory, machine);
         let percent = if is_low { 85 + below(draw, 15) } else { 60 + below(draw, 25) };
         self.run.begin(tag::MEMORY, Some(machine));
         self.run.record.number(percent);
         self.run.after((20 + below(nth(draw, 0), 300)) * MS, Event::MemoryDue { machine, boot });
         let memory = MemoryUse { used_bytes: percent * PERCENT_BYTES, limit_bytes: 100 * PERCENT_BYTES };
-        let limited = if is_low { None } else { self.use_under_limit(machine) };
+        let limited = if is_struck && !is_low { self.use_under_limit(machine) } else { None };
+        match limited {
+            Some(limited) if limited.reaches(50) => self.cluster[machine].hits.record(FaultKind::MemoryLimit),
+            None if percent >= 85 => self.cluster[machine].hits.record(FaultKind::LowMemory),
+            _ => {}
+        }
         self.step(machine, Input::Memory(limited.unwrap_or(memory)));
     }
 

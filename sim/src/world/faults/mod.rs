@@ -5,7 +5,6 @@ mod aiming;
 pub(super) mod crash_point;
 pub(super) mod crash_trigger;
 mod disk_damage;
-mod effectiveness;
 mod key_change;
 mod low_memory;
 pub(super) mod nemesis;

@@ -4,15 +4,14 @@
 use detcd_core::Phase;
 use detcd_core::types::{LogIndex, NodeId};
 
-use super::effectiveness::Uncounted;
-use crate::disk::Failing;
 use crate::faults::{Action, ClusterView, Episode, Schedule, Strike, Timer};
 use crate::history::MS;
 use crate::machine::MachineId;
 use crate::observe::KernelEvent;
 use crate::plan::Plan;
-use crate::prng::{Domain, below, nth, permille};
-use crate::scenario::{FaultKind, FaultSpec};
+use crate::prng::{below, nth};
+use crate::scenario::kinds::Victim;
+use crate::scenario::{FaultKind, FaultSpec, Variant};
 use crate::sorted::{SortedMap, SortedSet};
 use crate::tag;
 use crate::world::World;
@@ -28,16 +27,14 @@ pub(in crate::world) struct Nemesis {
     kept_down: SortedMap<usize, Vec<MachineId>>,
     /// The crashes that wait for a disk operation of their target.
     pub(super) delayed: SortedMap<usize, Strike>,
-    /// The strikes that are not in the statistics yet.
-    pub(super) uncounted: SortedMap<usize, Uncounted>,
     /// The coverage marks that members have reached, for `when = "rare-branch"`.
     pub(super) marks_seen: SortedSet<&'static str>,
 }
 
 impl Nemesis {
     pub fn new(plan: &Plan) -> Nemesis {
-        let (kept_down, delayed, uncounted, marks_seen) = Default::default();
-        Nemesis { schedule: plan.fault_schedule(), kept_down, delayed, uncounted, marks_seen }
+        let (kept_down, delayed, marks_seen) = Default::default();
+        Nemesis { schedule: plan.fault_schedule(), kept_down, delayed, marks_seen }
     }
 
     /// Returns the kind of each active strike.
@@ -57,6 +54,24 @@ impl ClusterView for Cluster {
 
     fn leader(&self) -> Option<MachineId> {
         Cluster::leader(self)
+    }
+
+    fn is_member(&self, machine: MachineId) -> bool {
+        self.membership.lists(machine)
+    }
+
+    fn is_running(&self, machine: MachineId) -> bool {
+        self[machine].is_up()
+    }
+
+    fn hits_on(&self, kind: FaultKind, machine: MachineId) -> u64 {
+        let host = &self[machine];
+        let of_clients = if kind == FaultKind::ClientCut { host.service.blocked.get() } else { 0 };
+        host.hits.of(kind) + host.drive.met.hits.of(kind) + of_clients
+    }
+
+    fn hits_between(&self, kind: FaultKind, from: MachineId, to: MachineId) -> u64 {
+        self.network.hits(kind, from, to)
     }
 
     fn commit_index(&self) -> LogIndex {
@@ -109,21 +124,26 @@ impl World<'_> {
             // A later step may end it at any time.
             let is_open = self.run.plan.script.owns(&fault) && fault.end >= self.run.plan.heal_at;
             let duration = if is_open { String::new() } else { format!(" for {} ms", fault.duration_ns() / MS) };
-            format!("FAULT {} ({}){duration}{strength}", fault.kind.name(), self.run.plan.script.name(&fault))
+            let kind = format!("{}{}", fault.kind.name(), fault.kind.spell_variant(strike.variant));
+            format!("FAULT {kind} ({}){duration}{strength}", self.run.plan.script.name(&fault))
         });
     }
 
     pub(super) fn start_strike(&mut self, strike: Strike) {
         let Strike { number, fault: Episode { kind, .. }, .. } = strike;
-        let uncounted = self.uncounted(&strike);
-        if let Err(why) = self.apply_strike(&strike) {
+        if self.nemesis.schedule.admit(&strike, &self.cluster).is_err() {
+            return self.run.record.say(|| "which changes nothing".into());
+        }
+        if !self.run.plan.has_inert_faults
+            && let Err(why) = self.apply_strike(&strike)
+        {
             self.nemesis.schedule.dismiss(&strike, why);
             return self.run.record.say(|| "which changes nothing".into());
         }
         self.run.record.fault(self.run.now(), number, kind, true);
-        self.nemesis.uncounted.insert(number, uncounted);
+        self.run.record.fact(|facts| facts.variant = strike.variant);
         if kind.is_instant() {
-            self.count_strike(number);
+            self.settle_strike(number);
         } else {
             let timers = self.nemesis.schedule.applied(strike, self.run.now());
             self.perform_fault_actions(timers);
@@ -139,69 +159,78 @@ impl World<'_> {
     fn apply_strike(&mut self, strike: &Strike) -> Result<(), &'static str> {
         let Strike { fault, machine, .. } = *strike;
         let host = &mut self.cluster[machine];
-        let coin = permille(nth(fault.draw, 1), 500);
-        match fault.kind {
-            _ if strike.cuts_nothing() => return Err("it cut no link"),
-            kind if kind.cuts_links() => {
+        match (fault.kind.victim(), fault.kind) {
+            (Victim::Links, _) => {
                 self.cluster.network.set_cut(&strike.links, true);
                 self.client_side().break_partitioned_streams();
                 self.run.record.fact(|facts| facts.cut.clone_from(&strike.links));
                 self.run.record.say(|| crate::describe::cut(&strike.links));
             }
-            kind if kind.damage().is_some() => return self.damage_disk(strike),
-            FaultKind::Crash => {
-                let death = if permille(nth(fault.draw, 1), 750) { Death::Power } else { Death::Process };
-                self.keep_down(strike, vec![machine], death);
-            }
-            FaultKind::PowerLoss => self.keep_down(strike, self.cluster.machines().collect(), Death::Power),
-            FaultKind::Restart if !host.is_up() || host.faults.is_paused() => return Err("the member was not running"),
-            FaultKind::Restart => {
+            (Victim::Data(_), _) => return self.damage_disk(strike),
+            (Victim::Disk, _) => host.drive.apply(strike),
+            (Victim::Process, FaultKind::Restart) => {
                 host.faults.downs += 1;
+                host.hits.record(fault.kind);
                 self.nemesis.kept_down.insert(strike.number, vec![machine]);
                 self.ask_to_stop(machine);
             }
-            FaultKind::Pause => host.faults.pause(),
-            FaultKind::SlowMember => host.faults.slow_down(fault.strength * 1_000, fault.end),
-            FaultKind::LateWakeups => host.wakeups.delay(fault.strength * MS, fault.end),
-            FaultKind::ClockSkew => {
-                let skew_ppm = fault.strength * 1_000;
-                let rate_ppm = if coin { 1_000_000 + skew_ppm } else { 1_000_000 - skew_ppm };
-                self.cluster.set_clock_rate(&mut self.run, machine, rate_ppm);
+            (Victim::Process, FaultKind::PowerLoss) => self.crash(strike, self.cluster.machines().collect()),
+            (Victim::Process, _) => self.crash(strike, vec![machine]),
+            (Victim::Cpu, FaultKind::SlowMember) => host.faults.slow_down(fault.strength * 1_000, fault.end),
+            (Victim::Cpu, FaultKind::LateWakeups) => host.wakeups.delay(fault.strength * MS, fault.end),
+            (Victim::Cpu, FaultKind::Pause) => host.faults.pause(),
+            (Victim::Clock, FaultKind::ClockSkew) => {
+                self.cluster.set_clock_rate(&mut self.run, machine, strike.clock_rate_ppm());
             }
-            FaultKind::ClockStep => self.cluster.step_clock(&mut self.run, machine, fault.strength * MS),
-            FaultKind::SlowDisk => host.drive.slow_down_by(&fault),
-            FaultKind::DiskStall => host.drive.stall(fault.end),
-            FaultKind::SyncStall => host.drive.hold_next_sync(fault.end),
-            FaultKind::SyncIgnored => host.drive.disk.ignore_syncs(),
-            FaultKind::NoSpace => {
-                host.drive.no_space += 1;
-                host.drive.disk.fill(coin);
+            (Victim::Clock, FaultKind::ClockStep) => {
+                self.cluster.step_clock(&mut self.run, machine, fault.strength * MS)
             }
-            FaultKind::WriteError | FaultKind::SyncError => {
-                host.drive.disk.fail_next(Some(Failing { is_sync: fault.kind == FaultKind::SyncError, reverts: coin }));
-            }
-            FaultKind::ClientCut => {
+            (Victim::Clients, _) => {
                 host.service.cut();
                 self.client_side().break_streams_at(machine);
             }
-            FaultKind::KeyChange => self.change_key(machine, fault.draw),
+            (Victim::Keys, _) => self.change_key(machine, strike.variant, fault.draw),
             // `update_impairments` and `measure_memory` read these from the schedule.
-            FaultKind::Loss | FaultKind::Delay | FaultKind::LowMemory | FaultKind::MemoryLimit => {}
-            kind => unreachable!("the core level does not support {}", kind.name()),
+            (Victim::Messages | Victim::Memory, _) => {}
+            (_, kind) => unreachable!("the core level does not support {}", kind.name()),
         }
         Ok(())
     }
 
+    fn crash(&mut self, strike: &Strike, machines: Vec<MachineId>) {
+        for &machine in &machines {
+            let host = &mut self.cluster[machine];
+            host.service.silences += u32::from(strike.silences_host());
+            if host.is_up() {
+                host.hits.record(strike.fault.kind);
+            }
+        }
+        self.keep_down(strike, machines, if strike.cuts_power() { Death::Power } else { Death::Process });
+    }
+
+    fn settle_strike(&mut self, number: usize) {
+        if !self.nemesis.schedule.settle(number, &self.cluster) {
+            self.run.record.say(|| "it had no effect".into());
+        }
+    }
+
+    /// Judges the effects of the strikes that are still active at the end of the run.
+    pub(in crate::world) fn settle_active_strikes(&mut self) {
+        self.nemesis.schedule.unsettled().into_iter().for_each(|number| self.settle_strike(number));
+    }
+
     /// Passes the active `loss` and `delay` strikes to the network, after one of this kind has started or ended.
     fn update_impairments(&mut self, kind: FaultKind) {
-        if matches!(kind, FaultKind::Loss | FaultKind::Delay) {
+        if kind.victim() == Victim::Messages && !self.run.plan.has_inert_faults {
             self.cluster.network.impair(self.nemesis.schedule.impairments());
         }
     }
 
     fn flap(&mut self, strike: &Strike, is_cut: bool) {
         let fault = strike.fault;
-        self.cluster.network.set_cut(&strike.links, is_cut);
+        if !self.run.plan.has_inert_faults {
+            self.cluster.network.set_cut(&strike.links, is_cut);
+        }
         self.client_side().break_partitioned_streams();
         self.report_conditions();
         self.run.begin(tag::FLAP, None);
@@ -223,8 +252,8 @@ impl World<'_> {
         if !fault.kind.cuts_links() {
             self.run.report(KernelEvent::FaultEnded(strike.machine));
         }
-        self.count_strike(strike.number);
-        if is_applied {
+        self.settle_strike(strike.number);
+        if is_applied && !self.run.plan.has_inert_faults {
             self.revert_strike(strike);
         }
         self.report_conditions();
@@ -247,16 +276,15 @@ impl World<'_> {
                 let rate_ppm = self.run.plan.clock_ppm[machine];
                 self.cluster.set_clock_rate(&mut self.run, machine, rate_ppm);
             }
-            FaultKind::SlowDisk => host.drive.speed_up(self.run.now()),
-            FaultKind::SyncStall => host.drive.hold_next_sync(0),
-            FaultKind::SyncIgnored if !self.nemesis.schedule.affects(kind, machine) => host.drive.disk.flush_cache(),
-            FaultKind::NoSpace => host.drive.no_space -= 1,
-            FaultKind::WriteError | FaultKind::SyncError => _ = host.drive.disk.fail_next(None),
+            _ if kind.victim() == Victim::Disk => {
+                host.drive.revert(kind, self.run.now(), !self.nemesis.schedule.affects(kind, machine));
+            }
             FaultKind::ClientCut => host.service.mend(),
             FaultKind::Loss | FaultKind::Delay => self.update_impairments(kind),
             _ => {}
         }
         for machine in self.nemesis.kept_down.remove(&strike.number).unwrap_or_default() {
+            self.cluster[machine].service.silences -= u32::from(strike.silences_host());
             self.bring_up(machine);
         }
     }
@@ -288,16 +316,16 @@ impl World<'_> {
 
     /// Keeps a member that has halted over a failed write or fsync down until the strike that caused that has ended.
     pub(in crate::world) fn halted_over_disk(&mut self, machine: MachineId) {
-        let draw = self.run.prng.draw(Domain::Crash, &[machine.word(), self.run.now(), 1]);
-        self.take_down(machine, if permille(draw, 300) { Death::Power } else { Death::Process });
         let is_cause = |strike: &&Strike| {
             matches!(strike.fault.kind, FaultKind::WriteError | FaultKind::SyncError)
                 && strike.machine == machine
                 && !self.nemesis.kept_down.contains_key(&strike.number)
         };
-        let cause = self.nemesis.schedule.active().find(is_cause).map(|strike| strike.number);
+        let cause = self.nemesis.schedule.active().find(is_cause).map(|strike| (strike.number, strike.variant));
+        let reboots = cause.is_some_and(|(_, variant)| variant == Some(Variant::Reboot));
+        self.take_down(machine, if reboots { Death::Power } else { Death::Process });
         match cause {
-            Some(number) => _ = self.nemesis.kept_down.insert(number, vec![machine]),
+            Some((number, _)) => _ = self.nemesis.kept_down.insert(number, vec![machine]),
             None => self.bring_up(machine),
         }
     }

@@ -94,7 +94,7 @@ impl World<'_> {
     }
 
     fn conversation_begins(&mut self, machine: MachineId, number: u64, worker: u32, asked: LockServiceRequest) {
-        if !self.cluster[machine].service.is_reachable() {
+        if !self.cluster[machine].service.lets_pass() {
             return;
         }
         if !self.cluster[machine].is_up() {

@@ -152,7 +152,7 @@ impl ClientSide<'_, '_> {
         self.lock_session(worker).asked =
             Some(PendingServiceCall { number, machine, arrives_at, replied_at: 0, is_broken: false });
         self.record_lock_request(worker, number, machine, &asked);
-        if self.cluster[machine].service.is_reachable() {
+        if self.cluster[machine].service.lets_pass() {
             let word = ConversationEvent::Begins { worker, asked: Box::new(asked) };
             self.run.at(arrives_at, Event::Conversation { machine, number, word });
         }
@@ -185,7 +185,7 @@ impl ClientSide<'_, '_> {
         let host = &self.cluster[from.machine];
         let has_left =
             matches!(reply, LockServiceReply::Refused | LockServiceReply::Reset) || host.process.let_go(&from);
-        let is_heard = has_left && host.service.is_reachable();
+        let is_heard = has_left && host.service.lets_pass();
         let Some(asked) = self.clients.workers[worker as usize].asked(number) else { return };
         asked.is_broken |= !is_heard;
         if asked.is_broken {

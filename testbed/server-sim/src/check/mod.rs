@@ -37,7 +37,7 @@ use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::members::Members;
 use detcd_sim::record::{Record, Sink};
 use detcd_sim::report::Costs;
-use detcd_sim::scenario::FaultKind;
+use detcd_sim::scenario::{FaultKind, Variant};
 use detcd_sim::workload::PlannedOp;
 use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, describe, tag};
 
@@ -90,6 +90,8 @@ pub(crate) struct Checkers<'a> {
     message_bytes: u64,
     /// The number and kind of each fault, by its index in the plan and its target.
     faults: BTreeMap<FaultKey, (usize, &'static str)>,
+    /// The numbers of the strikes that had no effect.
+    idle_faults: Vec<usize>,
     marks: BTreeMap<&'static str, u64>,
 }
 
@@ -150,6 +152,7 @@ impl<'a> Checkers<'a> {
             messages: 0,
             message_bytes: 0,
             faults: BTreeMap::new(),
+            idle_faults: Vec::new(),
             marks: BTreeMap::new(),
         }
     }
@@ -224,6 +227,7 @@ impl<'a> Checkers<'a> {
             Event::WatcherAssigned(watcher, due) => self.record.meter.assign_watcher(watcher, due),
             Event::Unconnected(due, request) => self.record.meter.add_unconnected(due, now, &request),
             Event::StepEnded(result) => self.record.step(now, result),
+            Event::FaultHadNoEffect(number) => self.idle_faults.push(number),
             Event::Deviated(deviations) => self.deviations = deviations,
             Event::Served(machine, event, status) => {
                 self.client_event(now, event)?;
@@ -271,8 +275,8 @@ impl<'a> Checkers<'a> {
             Event::Ready { machine, asked_at, claim } => self
                 .check_ready(machine, asked_at, claim)
                 .map_err(|why| Finding::from(why).about(machine).safety("readiness", now))?,
-            Event::Fault { index, fault, machine, is_active, cut } => {
-                self.fault(now, (index, machine), &fault, is_active, cut)
+            Event::Fault { index, fault, variant, machine, is_active, cut } => {
+                self.fault(now, (index, machine), (&fault, variant), is_active, cut)
             }
             Event::Acquired(key) => self.store.check_owner(&key).map_err(violation("locks"))?,
             Event::BackedUp { file, not_before } => {
@@ -302,7 +306,14 @@ impl<'a> Checkers<'a> {
         Ok(())
     }
 
-    fn fault(&mut self, now: Nanos, key: FaultKey, fault: &Episode, is_active: bool, cut: Vec<(MachineId, MachineId)>) {
+    fn fault(
+        &mut self,
+        now: Nanos,
+        key: FaultKey,
+        (fault, variant): (&Episode, Option<Variant>),
+        is_active: bool,
+        cut: Vec<(MachineId, MachineId)>,
+    ) {
         let Episode { id, kind, .. } = *fault;
         self.begin(now, tag::FAULT_START, key.1);
         let next = (self.faults.len(), kind.name());
@@ -315,7 +326,8 @@ impl<'a> Checkers<'a> {
         self.record.number(id);
         // The author of a program has no use for a fault's number.
         let is_for_program = self.program.is_some();
-        let name = || if is_for_program { kind.name().into() } else { format!("{} (number {id})", kind.name()) };
+        let title = || format!("{}{}", kind.name(), kind.spell_variant(variant));
+        let name = || if is_for_program { title() } else { format!("{} (number {id})", title()) };
         self.record.say(|| match is_active {
             true if fault.end == Nanos::MAX || kind.is_instant() => format!("FAULT {}", name()),
             true => format!("FAULT {} for {} ms", name(), (fault.end - fault.start) / MS),
@@ -326,6 +338,7 @@ impl<'a> Checkers<'a> {
         }
         self.record.fault(now, index, kind, is_active);
         self.record.fact(|facts| facts.cut = cut);
+        self.record.fact(|facts| facts.variant = variant);
     }
 
     fn stepped(
@@ -438,7 +451,8 @@ impl<'a> Checkers<'a> {
 
     pub fn report(self, scenario: &Scenario, seed: u64, world: &World) -> RunReport {
         let mut faults = BTreeMap::new();
-        self.faults.into_values().for_each(|(_, kind)| *faults.entry(kind).or_default() += 1);
+        let met = self.faults.into_iter().filter(|((number, _), _)| !self.idle_faults.contains(number));
+        met.for_each(|(_, (_, kind))| *faults.entry(kind).or_default() += 1);
         let throttle = world.amendments().throttle.clone();
         let is_assigned = |op: &PlannedOp| (self.is_assigned)(op) && throttle.admits(op);
         let report = RunReport {

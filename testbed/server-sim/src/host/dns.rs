@@ -6,7 +6,7 @@ use std::path::Path;
 
 use detcd::environment::{NameService, Srv};
 use detcd_sim::machine::MachineId;
-use detcd_sim::prng::{nth, permille};
+use detcd_sim::scenario::{FaultKind, Variant};
 
 use super::process::Process;
 use super::tcp::PEER_PORT;
@@ -16,13 +16,16 @@ use super::world::{World, host_name};
 const DEAD_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 9, 9, 9);
 
 impl Process {
-    /// Adds the latency of a lookup to the running task's call. Returns the draw of an active `wrong-dns` fault, if
+    /// Adds the latency of a lookup to the running task's call. Returns the variant of an active `wrong-dns` fault, if
     /// any.
-    fn look_up(&self) -> Option<u64> {
+    fn look_up(&self) -> Option<Variant> {
         let now = self.world.now();
         self.on_machine(|machine| {
             let delay_ns: u64 = machine.dns_delays.iter().sum();
             machine.volume.block(delay_ns);
+            if delay_ns > 0 {
+                machine.hits.record(FaultKind::SlowDns);
+            }
             machine.looks_up_until = machine.looks_up_until.max(now + delay_ns);
             machine.dns_errors.first().copied()
         })?
@@ -46,8 +49,12 @@ impl NameService for Process {
         let Some(named) = MachineId::first(count).find(|machine| host_name(*machine) == host) else {
             return Ok(Vec::new());
         };
-        let machine = match error.filter(|_| named != self.owner.machine) {
-            Some(draw) if permille(nth(draw, 1), 500) => return Err(io::Error::other("server failure")),
+        let error = if named == self.owner.machine { None } else { error };
+        if error.is_some() {
+            self.on_machine(|machine| machine.hits.record(FaultKind::WrongDns));
+        }
+        let machine = match error {
+            Some(Variant::Failure) => return Err(io::Error::other("server failure")),
             Some(_) => named.behind(1, count),
             None => named,
         };

@@ -11,6 +11,7 @@ use std::task::{Context, Wake, Waker};
 
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::below;
+use detcd_sim::scenario::FaultKind;
 use futures_util::future::LocalBoxFuture;
 use futures_util::task::AtomicWaker;
 
@@ -127,7 +128,8 @@ impl Executor {
             return false;
         };
         let Some(task) = self.tasks.get_mut(&id) else { return true };
-        if task.process.as_ref().is_some_and(|process| process.is_paused()) {
+        if let Some(process) = task.process.as_ref().filter(|process| process.is_paused()) {
+            process.on_machine(|machine| machine.hits.record(FaultKind::Pause));
             self.world.scheduler.lock().held.push(id);
             return true;
         }

@@ -5,6 +5,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use detcd_core::encryption::{EncryptionState, EncryptionStatus};
 use detcd_sim::key_file::{KeyFile, key_bytes};
 use detcd_sim::prng::{nth, permille};
+use detcd_sim::scenario::{FaultKind, Variant};
 
 use super::world::Machine;
 
@@ -23,12 +24,13 @@ impl Machine {
         self.keys.as_ref().map(|_| format!("--encryption-key-file=/{FILE}"))
     }
 
-    /// Rotates the active key, or sometimes turns encryption off. It does the latter only after a complete rewrite, so
+    /// Rotates the active key, or turns encryption off. It does the latter only after a complete rewrite, so
     /// that a report about an earlier plaintext phase cannot be mistaken for one about this phase.
-    pub fn change_key(&mut self, draw: u64) {
+    pub fn change_key(&mut self, variant: Option<Variant>, draw: u64) {
         let Some(mut keys) = self.keys.clone() else { return };
-        let may_turn_off = !keys.is_required && self.has_rewritten();
-        let next = (!may_turn_off || permille(nth(draw, 0), 700)).then_some(draw);
+        let may_turn_off = keys.active.is_some() && !keys.is_required && self.has_rewritten();
+        let next = (!may_turn_off || variant != Some(Variant::Plaintext)).then_some(draw);
+        self.hits.record(FaultKind::KeyChange);
         keys.previous.extend(std::mem::replace(&mut keys.active, next));
         self.write_keys(keys);
     }

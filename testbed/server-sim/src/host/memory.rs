@@ -10,6 +10,7 @@ use detcd_core::state_machine::Position;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth};
+use detcd_sim::scenario::FaultKind;
 use detcd_sim::sorted::SortedSet;
 
 use super::process::Process;
@@ -95,7 +96,10 @@ impl Process {
         }
         let used_kib = self.on_machine(|machine| match self.world.settings.load {
             Some(_) => machine.memory.bytes(self.world.now()) >> 10,
-            None if machine.memory_faults > 0 => 95 * PERCENT_KIB,
+            None if machine.memory_faults > 0 => {
+                machine.hits.record(FaultKind::LowMemory);
+                95 * PERCENT_KIB
+            }
             None => PERCENT_KIB * if machine.memory.is_scarce { 81 } else { 60 },
         })?;
         let (used, cache) = (used_kib << 10, LIMIT_BYTES - (used_kib << 10));

@@ -17,7 +17,7 @@ use detcd_sim::check::{Source, ViolationKind};
 use detcd_sim::finding;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{Domain, below, nth, permille};
-use detcd_sim::scenario::Load;
+use detcd_sim::scenario::{FaultKind, Load};
 use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture};
 
 use super::audit::DiskAudit;
@@ -141,7 +141,11 @@ impl fmt::Debug for Process {
 
 impl Environment for Process {
     fn now(&self) -> Instant {
-        self.world.lock().machines[self.owner.machine].clock.local(self.world.now())
+        let host = &mut self.world.lock().machines[self.owner.machine];
+        if host.clock.rate_ppm() != self.world.plan.clock_ppm[self.owner.machine] {
+            host.hits.record(FaultKind::ClockSkew);
+        }
+        host.clock.local(self.world.now())
     }
 
     fn true_duration(&self, duration: Duration) -> Duration {
@@ -177,8 +181,10 @@ impl Environment for Process {
         let computing_ns = if permille(draw, 200) { below(nth(draw, 0), 5 * MS) } else { 0 };
         Box::pin(async move {
             sleep(if call.takes_ns > 0 { call.takes_ns } else { computing_ns }).await;
-            let stalls = || process.on_machine(|machine| machine.volume.drive.stalls(process.world.now())).flatten();
-            while let Some(until) = stalls().filter(|_| call.uses_disk) {
+            let stalls = || process.on_machine(|machine| machine.volume.drive.holds_back(process.world.now()));
+            while call.uses_disk
+                && let Some(Some(until)) = stalls()
+            {
                 process.world.sleep_until(until).await;
             }
             process.on_machine(|machine| machine.volume.complete(call.fsync));

@@ -49,6 +49,10 @@ pub(crate) async fn connect(
         let latency = world.lock().tcp.latency(from, to, world.now(), 0);
         sleep(latency).await;
         let Some(to) = to.filter(|to| world.lock().tcp.is_routed(from, *to)) else {
+            if to.is_some() {
+                world.lock().tcp.count_blocked(from, to);
+                world.lock().tcp.count_blocked(to, from);
+            }
             sleep(SECOND << retries).await;
             continue;
         };

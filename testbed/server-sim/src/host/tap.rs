@@ -158,7 +158,7 @@ impl<'a> CallStrike<'a> {
 
     fn report(&self, is_active: bool) {
         let CallStrike { world, key: (index, machine), fault } = *self;
-        world.emit(Event::Fault { index, fault, machine, is_active, cut: Vec::new() });
+        world.emit(Event::Fault { index, fault, variant: None, machine, is_active, cut: Vec::new() });
     }
 
     /// Waits until the operator has done its part of the fault.

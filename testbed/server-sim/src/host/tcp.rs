@@ -1,6 +1,6 @@
 //! TCP on the simulator's network: ordered delivery, flow control, retransmission, resets and timeouts.
 //!
-//! A connection is affected by the cuts of the link from its dialler to its acceptor, as it would be by a firewall.
+//! A cut holds the segments that travel in its direction, whoever has dialled. A handshake needs both directions.
 //! The clients share one host, which is not a machine.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::task::Waker;
 
 use bytes::{Bytes, BytesMut};
-use detcd_sim::faults::Episode;
+use detcd_sim::faults::{Episode, Hits};
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::network::{Network, RTO_NS as RTO, Topology};
@@ -48,6 +48,8 @@ pub(crate) struct Tcp {
     /// The task that handles the timers.
     pub(super) pump: Option<Waker>,
     topology: Topology,
+    /// Whether a firewall keeps the first machine from dialling the others.
+    has_firewall: bool,
     prng: Prng,
     buffer_bytes: usize,
     last_number: u64,
@@ -60,6 +62,10 @@ pub(crate) struct Interface {
     pub moves: u8,
     /// The number of active faults that cut the machine off from the clients.
     pub client_cuts: u32,
+    /// The number of active faults that have given the machine an expired certificate.
+    pub certificate_faults: u32,
+    /// The effects of the faults of its connections.
+    pub hits: Hits,
 }
 
 #[derive(Default)]
@@ -73,6 +79,8 @@ pub(crate) struct Connection {
     pub port: u16,
     /// Whether all packets of the connection are dropped.
     pub has_vanished: bool,
+    /// The kind of a fault that has just struck it.
+    broken_by: Option<FaultKind>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,12 +174,9 @@ impl End {
 impl Tcp {
     pub fn new(plan: &Plan, settings: &Settings, prng: Prng) -> Tcp {
         let count = plan.nodes.count();
-        let mut network = Network::new(prng, &plan.topology);
-        if settings.has_firewall {
-            MachineId::first(count).skip(1).for_each(|to| network.cut(MachineId::at(0), to));
-        }
         Tcp {
-            network,
+            network: Network::new(prng, &plan.topology),
+            has_firewall: settings.has_firewall,
             hosts: PerMachine::new(count, |_| Interface::default()),
             connections: BTreeMap::new(),
             listeners: BTreeMap::new(),
@@ -201,19 +206,45 @@ impl Tcp {
         self.hosts[machine].is_powered = true;
     }
 
-    /// Returns whether packets of a connection from `dialler` to `acceptor` get through now.
-    pub fn is_routed(&self, dialler: Site, acceptor: MachineId) -> bool {
-        self.hosts[acceptor].is_powered
-            && match dialler {
-                Some(dialler) => self.hosts[dialler].is_powered && !self.network.is_cut(dialler, acceptor),
-                None => self.hosts[acceptor].client_cuts == 0 && !self.topology.cuts_client(&self.network, 0, acceptor),
+    /// Returns whether a packet from `from` reaches `to` now.
+    fn is_open(&self, from: Site, to: Site) -> bool {
+        let is_powered = [from, to].into_iter().flatten().all(|machine| self.hosts[machine].is_powered);
+        is_powered
+            && match (from, to) {
+                (Some(from), Some(to)) => !self.network.is_cut(from, to),
+                (Some(machine), None) | (None, Some(machine)) => {
+                    self.hosts[machine].client_cuts == 0 && !self.topology.cuts_client(&self.network, 0, machine)
+                }
+                (None, None) => true,
             }
     }
 
-    /// Returns whether the packets of an established connection get through now.
-    pub fn carries(&self, Connection { ends, has_vanished, .. }: &Connection) -> bool {
+    /// Counts a packet that has not arrived as an effect of the cuts on its way.
+    pub(super) fn count_blocked(&mut self, from: Site, to: Site) {
+        match (from, to) {
+            (Some(from), Some(to)) => _ = self.network.blocks(from, to),
+            (Some(machine), None) | (None, Some(machine)) if self.hosts[machine].client_cuts > 0 => {
+                self.hosts[machine].hits.record(FaultKind::ClientCut);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether `dialler` can connect to `acceptor` now.
+    pub fn is_routed(&self, dialler: Site, acceptor: MachineId) -> bool {
+        let is_firewalled = self.has_firewall && dialler == Some(MachineId::at(0)) && acceptor.place() > 0;
+        !is_firewalled && self.is_open(dialler, Some(acceptor)) && self.is_open(Some(acceptor), dialler)
+    }
+
+    /// Returns whether the packets that one side of an established connection sends get through now.
+    fn carries_from(&self, side: usize, Connection { ends, has_vanished, .. }: &Connection) -> bool {
         let has_moved = ends.iter().any(|end| end.address != self.address_of(end.site));
-        !has_vanished && !has_moved && ends[1].site.is_some_and(|acceptor| self.is_routed(ends[0].site, acceptor))
+        !has_vanished && !has_moved && self.is_open(ends[side].site, ends[1 - side].site)
+    }
+
+    /// Returns whether the packets of both sides get through now.
+    pub fn carries(&self, connection: &Connection) -> bool {
+        (0..2).all(|side| self.carries_from(side, connection))
     }
 
     /// Draws the latency of a packet, including the retransmissions that random loss causes.
@@ -240,9 +271,15 @@ impl Tcp {
         backlog.acceptor.take().into_iter().for_each(Waker::wake);
         let end = |site, timeout| End::new(site, self.address_of(site), timeout, now);
         let ends = [end(from, timeout), end(Some(to), RETRIES_TIMEOUT)];
-        let mut connection = Connection { ends, port, has_vanished: false };
+        let mut connection = Connection { ends, port, has_vanished: false, broken_by: None };
         self.traps.iter().for_each(|(machine, fault)| connection.arm(self.last_number, *machine, fault));
         self.connections.insert(self.last_number, connection);
+        for machine in from.into_iter().chain([to]) {
+            let host = &mut self.hosts[machine];
+            if host.certificate_faults > 0 && port != METRICS_PORT {
+                host.hits.record(FaultKind::CertificateExpiry);
+            }
+        }
         Some(self.last_number)
     }
 
@@ -376,12 +413,19 @@ impl Tcp {
     pub(super) fn run_timers(&mut self, now: Nanos, mut delivered: impl FnMut(Site, usize)) {
         while let Some((_, id @ (number, side))) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
             self.timers.pop_first();
-            let Some(carries) = self.connections.get(&number).map(|connection| self.carries(connection)) else {
-                continue;
-            };
+            let Some(connection) = self.connections.get(&number) else { continue };
+            let carries = self.carries_from(side, connection);
+            let carries_probes = self.carries(connection);
+            let sites = [side, 1 - side].map(|side| connection.ends[side].site);
+            if !carries && connection.ends[side].unacknowledged.front().is_some_and(|segment| segment.due <= now) {
+                self.count_blocked(sites[0], sites[1]);
+            }
             let connection = self.connections.get_mut(&number).expect("it was there above");
             let (next, owes_reset) = connection.transmit(side, carries, now, &mut delivered);
-            let next_probe = connection.probe(side, carries, now);
+            let next_probe = connection.probe(side, carries_probes, now);
+            if let Some(kind) = connection.broken_by.take() {
+                sites.into_iter().flatten().for_each(|machine| self.hosts[machine].hits.record(kind));
+            }
             if owes_reset {
                 self.push((number, 1 - side), Payload::Reset, now);
             }
@@ -442,7 +486,7 @@ impl Connection {
                 (Payload::Fin, _) => receiver.has_eof = true,
                 // Retransmissions have delayed the trigger until after the fault's end, so it has no effect.
                 (Payload::Trap(fault), _) if fault.end < now => {}
-                (Payload::Trap(fault), _) => match fault.kind {
+                (Payload::Trap(fault), _) => match *self.broken_by.insert(fault.kind) {
                     FaultKind::ConnectionStall => sender.stalled_until = fault.end,
                     FaultKind::HalfClose => receiver.has_eof = true,
                     FaultKind::ConnectionVanish => self.has_vanished = true,

@@ -13,12 +13,14 @@ use detcd_core::types::LogIndex;
 use detcd_core::{NodeStatus, Phase, Role, StoreView};
 use detcd_sim::check::{Finding, ViolationKind};
 use detcd_sim::clock::Clock;
+use detcd_sim::faults::Hits;
 pub(crate) use detcd_sim::history::MS;
 use detcd_sim::history::Nanos;
 use detcd_sim::key_file::KeyFile;
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::plan::{Plan, Throttle};
 use detcd_sim::prng::{Domain, Position, Prng};
+use detcd_sim::scenario::Variant;
 use detcd_sim::sorted::SortedMap;
 
 use super::scratch::Scratch;
@@ -138,6 +140,8 @@ pub(crate) struct Machine {
     /// The CPU time of the node's steps that has not passed yet.
     pub cpu_debt: Nanos,
     pub memory: LiveMemory,
+    /// The effects of faults, other than those that the drive and the network count.
+    pub hits: Hits,
     /// How many `low-memory` faults are active.
     pub memory_faults: u32,
     /// The number of active faults that keep the member down. `pauses` counts those that pause it.
@@ -145,9 +149,9 @@ pub(crate) struct Machine {
     pub pauses: u32,
     /// The end of the last fault that may delay the member's disk or threads.
     pub slowed_until: Nanos,
-    /// The time that each active `slow-dns` fault adds to a lookup, and the draw of each `wrong-dns` fault.
+    /// The time that each active `slow-dns` fault adds to a lookup, and the variant of each `wrong-dns` fault.
     pub dns_delays: Vec<Nanos>,
-    pub dns_errors: Vec<u64>,
+    pub dns_errors: Vec<Variant>,
     /// When all lookups that have begun will have ended. A slow one outlasts its fault.
     pub looks_up_until: Nanos,
     /// Whether the member's process has logged that it is ready.
@@ -214,6 +218,7 @@ impl World {
             keys: None,
             cpu_debt: 0,
             memory: LiveMemory::default(),
+            hits: Hits::default(),
             memory_faults: 0,
             downs: 0,
             pauses: 0,

@@ -9,11 +9,12 @@ use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use detcd_core::types::{LogIndex, NodeId};
 use detcd_sim::faults::{Change, ClusterView, Driver, Episode, Schedule, Strike};
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::nth;
-use detcd_sim::scenario::{FaultKind, FaultSpec};
+use detcd_sim::scenario::{FaultKind, FaultSpec, Group};
 use detcd_sim::sorted::SortedMap;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -25,7 +26,7 @@ use crate::clients::Clients;
 use crate::event::Event;
 use crate::host::executor::spawn;
 use crate::host::tap::FIRST_OF_CALLS;
-use crate::host::world::{MS, SECOND, World, sleep, within};
+use crate::host::world::{MS, Machine, SECOND, World, sleep, within};
 
 /// The IDs of the steps' faults start here, above those of the first template and below those of the second. Those of
 /// faults on demand follow them.
@@ -64,7 +65,13 @@ impl ClusterView for World {
     }
 
     fn candidates(&self, spec: &FaultSpec) -> Vec<MachineId> {
-        let (mut members, leader, reader) = (self.members(), self.leader(), self.tap.lock().serializable_at);
+        let mut members = self.members();
+        let leader = self.leader();
+        let reader = self.tap.lock().serializable_at;
+        // A member that has been removed can be struck by its name for as long as it runs.
+        let is_leaving = |machine: &MachineId| !members.contains(machine) && self.is_running(*machine);
+        let named = self.plan.nodes.machines().filter(|machine| spec.place.of.contains(&Group::Machine(*machine)));
+        members.extend(Vec::from_iter(named.filter(is_leaving)));
         let is_unplaced = spec.place == Default::default() && spec.to.is_none();
         members.retain(|machine| match spec.kind {
             FaultKind::CertificateExpiry => self.settings.has_tls,
@@ -77,6 +84,34 @@ impl ClusterView for World {
 
     fn leader(&self) -> Option<MachineId> {
         World::leader(self)
+    }
+
+    fn is_member(&self, machine: MachineId) -> bool {
+        self.members().contains(&machine) && !self.amendments().unstarted.contains(&machine)
+    }
+
+    fn is_running(&self, machine: MachineId) -> bool {
+        self.lock().machines[machine].process.is_some()
+    }
+
+    fn commit_index(&self) -> LogIndex {
+        self.lock().machines.iter().filter_map(|host| Some(host.status?.commit)).max().unwrap_or(LogIndex(0))
+    }
+
+    fn has_recovered(&self, machine: MachineId, index: LogIndex) -> bool {
+        let Machine { is_ready, status, signalled_at, .. } = self.lock().machines[machine];
+        let has_caught_up = status.is_some_and(|status| status.leader != NodeId(0) && status.applied >= index);
+        is_ready && signalled_at.is_none() && has_caught_up || !self.is_member(machine)
+    }
+
+    fn hits_on(&self, kind: FaultKind, machine: MachineId) -> u64 {
+        let state = self.lock();
+        let host = &state.machines[machine];
+        host.hits.of(kind) + host.volume.drive.met.hits.of(kind) + state.tcp.hosts[machine].hits.of(kind)
+    }
+
+    fn hits_between(&self, kind: FaultKind, from: MachineId, to: MachineId) -> u64 {
+        self.lock().tcp.network.hits(kind, from, to)
     }
 }
 
@@ -135,10 +170,27 @@ impl Nemesis {
                 Change::Revert(strike) => self.tasks.borrow()[&strike.number].1.cancel(),
             }
         }
+        self.settle();
+    }
+
+    /// Judges the effects of the strikes that are over.
+    fn settle(&self) {
+        let is_reverting = |number| self.tasks.borrow().contains_key(&number);
+        let idle = self.driver.borrow_mut().settle(&**self.world(), is_reverting);
+        idle.into_iter().for_each(|number| self.world().emit(Event::FaultHadNoEffect(number)));
+    }
+
+    /// Judges the effects of all strikes, at the end of a run.
+    pub fn settle_all(&self) {
+        let world = self.world();
+        let idle = self.driver.borrow_mut().settle_all(&**world);
+        idle.into_iter().for_each(|number| world.emit(Event::FaultHadNoEffect(number)));
     }
 
     fn partition(&self, strike: &Strike, is_cut: bool) {
-        self.world().lock().tcp.network.set_cut(&strike.links, is_cut);
+        if !self.world().plan.has_inert_faults {
+            self.world().lock().tcp.network.set_cut(&strike.links, is_cut);
+        }
         self.report(strike, is_cut);
     }
 
@@ -146,7 +198,7 @@ impl Nemesis {
     fn report(&self, strike: &Strike, is_active: bool) {
         let (index, fault, machine) = (strike.number, strike.fault, strike.target());
         let cut = if is_active { strike.links.clone() } else { Vec::new() };
-        self.world().emit(Event::Fault { index, fault, machine, is_active, cut });
+        self.world().emit(Event::Fault { index, fault, variant: strike.variant, machine, is_active, cut });
     }
 
     pub fn world(&self) -> &Arc<World> {

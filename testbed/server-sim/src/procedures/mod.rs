@@ -75,7 +75,7 @@ struct Tended {
 /// Starts a cluster and its clients, and performs procedures until the fault phase has ended.
 pub(crate) async fn run(world: &Arc<World>, spec: OperatorSpec) {
     let clients = Clients::new(&Cluster::new(world));
-    Nemesis::start(&clients);
+    let nemesis = Nemesis::start(&clients);
     let cluster = Cell::new(Tended { number: 0, token: ORIGINAL, is_old: false, lone_founder: None });
     let (services, clusters, ids, removed, draws, calls) = Default::default();
     let world = Arc::clone(world);
@@ -85,6 +85,7 @@ pub(crate) async fn run(world: &Arc<World>, spec: OperatorSpec) {
     } else if let Err(detail) = operator.work().await {
         operator.world.fail(ViolationKind::Liveness, "procedures", detail);
     }
+    nemesis.settle_all();
 }
 
 impl Operator {

@@ -13,7 +13,9 @@ use service::Service;
 use wakeups::Wakeups;
 
 use crate::clock::Clock;
+use crate::faults::Hits;
 use crate::key_file::KeyFile;
+use crate::scenario::FaultKind;
 
 pub(in crate::world) struct Host {
     pub clock: Clock,
@@ -22,6 +24,8 @@ pub(in crate::world) struct Host {
     pub drive: Drive,
     pub service: Service,
     pub faults: HostFaults,
+    /// The effects of faults, other than those that the drive and the service count.
+    pub hits: Hits,
     /// The newest cluster version that the previous release supports, if that release is installed.
     pub previous_release: Option<u64>,
     /// The key file, in a run with encryption.
@@ -38,6 +42,7 @@ impl Host {
             drive: Drive::default(),
             service: Service::default(),
             faults: HostFaults::default(),
+            hits: Hits::default(),
             previous_release: None,
             keys: None,
         }
@@ -54,6 +59,14 @@ impl Host {
     /// Returns whether its member refuses to start on its corrupt or wiped disk.
     pub fn refuses(&self) -> bool {
         self.drive.damages.refusal.is_some()
+    }
+
+    /// Returns whether an input that arrives at `now` has to wait, and counts that as an effect of a pause.
+    pub fn holds_up_input(&mut self, now: u64) -> bool {
+        if self.faults.is_paused() {
+            self.hits.record(FaultKind::Pause);
+        }
+        self.faults.is_blocked(now)
     }
 
     /// Drops the state of a process that has ended.

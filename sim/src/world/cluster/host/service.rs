@@ -1,5 +1,7 @@
 //! A member's client connections: pending calls, watch streams, and Lock and Election calls.
 
+use std::cell::Cell;
+
 use detcd_core::in_order::InOrder;
 use detcd_core::types::{CallId, StreamId};
 
@@ -29,12 +31,22 @@ pub(in crate::world) struct Service {
     pub conversations: Conversations,
     /// The number of faults that cut it off from clients.
     cuts: u32,
+    /// How many packets of clients have met such a cut.
+    pub blocked: Cell<u64>,
+    /// The number of faults that keep the whole host silent.
+    pub silences: u32,
 }
 
 impl Service {
     /// Returns whether clients can reach the machine.
     pub fn is_reachable(&self) -> bool {
-        self.cuts == 0
+        self.cuts == 0 && self.silences == 0
+    }
+
+    /// Like [`Service::is_reachable`], for a packet that is on its way.
+    pub fn lets_pass(&self) -> bool {
+        self.blocked.update(|count| count + u64::from(self.cuts > 0));
+        self.is_reachable()
     }
 
     /// Adds a fault that cuts the machine off from clients.
