@@ -11,6 +11,9 @@
 //!
 //! A restart also gives a member a second process, and frames of the first may still be under way. So the proof is a
 //! connection to one process that was opened after the other had been heard. No clock is involved.
+//!
+//! A leader may reach a clone before any witness has that proof. The clone then halts like a rolled-back disk. So a
+//! process also asks the member's listed URL who runs there: after that halt, and before `--auto-replace` applies.
 
 use std::time::Duration;
 

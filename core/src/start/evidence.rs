@@ -174,6 +174,11 @@ impl Report {
         voters().filter(|voter| !is_listed(voter)).count() >= quorum(voters().count())
     }
 
+    /// Returns whether this is the answer of `member`, in that incarnation of the cluster.
+    pub fn is_from(&self, member: NodeId, cluster: ClusterId, incarnation: u64) -> bool {
+        self.from == member && self.cluster == cluster && self.incarnation == incarnation
+    }
+
     /// Returns the entry of a member.
     pub fn member(&self, id: NodeId) -> Option<&Listed> {
         self.members.iter().find(|member| member.id == id)

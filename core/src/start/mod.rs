@@ -27,7 +27,7 @@ pub struct Evidence<'a> {
     pub flags: &'a Flags,
     /// What its directories hold.
     pub directory: &'a Directory,
-    /// One answer for each peer URL in the flags or in a saved member list.
+    /// One answer for each peer URL in the flags, in a saved member list, or in [`Evidence::own_listed_urls`].
     pub answers: &'a [Answer],
     /// Whether the member has waited for one reason for [`JOIN_TIMEOUT`].
     pub is_overdue: bool,
@@ -60,6 +60,7 @@ pub fn decide(evidence: &Evidence<'_>) -> Decision {
         Directory::Unpaired(remains) => evidence.in_place_of(*remains, Rule::Unpaired),
         Directory::Displaced if !flags.forces => Rule::Displaced.into(),
         Directory::Diverged if !flags.forces => Rule::Diverged.into(),
+        Directory::Unusable(_) | Directory::RolledBack(_) if evidence.runs_elsewhere() => Rule::Cloned.into(),
         Directory::Unusable(remains) if flags.replaces_itself && !flags.forces => {
             evidence.in_place_of(*remains, Rule::NotReplaceable)
         }
@@ -107,6 +108,28 @@ impl Evidence<'_> {
             _ => false,
         };
         self.flags.pods.as_ref().is_none_or(|pods| !pods.is_empty()) && self.answers.iter().all(has_no_data)
+    }
+
+    /// Returns the listed peer URLs of the member whose unusable data this start may replace. They must be asked, too,
+    /// even if the flags advertise them: the data may be a copy, and the member may be running there.
+    pub fn own_listed_urls(&self) -> &[String] {
+        self.entry_to_replace().map_or(&[], |(_, own)| &own.peer_urls)
+    }
+
+    /// Returns whether another process answers as that member. This one sends no member list while it starts.
+    fn runs_elsewhere(&self) -> bool {
+        let Some((list, own)) = self.entry_to_replace() else { return false };
+        self.reports().any(|(_, it)| it.is_from(own.id, list.cluster, list.incarnation))
+    }
+
+    /// Returns the best member list and this member's entry in it, if `--auto-replace` applies to data that has halted.
+    fn entry_to_replace(&self) -> Option<(&Report, &Listed)> {
+        let (Directory::Unusable(remains) | Directory::RolledBack(remains)) = self.directory else { return None };
+        let (_, list) = self.best_report()?;
+        let own = list.find(self.flags)?;
+        let is_own_cluster = remains.incarnation.is_none_or(|it| it == list.incarnation);
+        let may_replace = self.flags.replaces_itself && !self.flags.forces;
+        (may_replace && is_own_cluster && own.has_started && own.name == self.flags.name).then_some((list, own))
     }
 
     fn without_data(&self) -> Decision {
@@ -252,11 +275,8 @@ impl Evidence<'_> {
         let has_bindings = report.members.iter().any(|it| it.directory != 0);
         let is_voter = |it: &&Listed| !it.is_learner && if has_bindings { it.directory != 0 } else { it.has_started };
         let voters = || report.members.iter().filter(is_voter);
-        let answers = |voter: &&Listed| {
-            self.reports().any(|(_, it)| {
-                it.from == voter.id && it.cluster == report.cluster && it.incarnation == report.incarnation
-            })
-        };
+        let answers =
+            |voter: &&Listed| self.reports().any(|(_, it)| it.is_from(voter.id, report.cluster, report.incarnation));
         voters().filter(answers).count() >= quorum(voters().count())
     }
 

@@ -82,7 +82,7 @@ rules! {
     OldVersion "old-version" Refuse "the member would replace itself, but the cluster version is below 6";
     Unpaired "unpaired" Refuse "`--wal-dir` does not belong to the data directory, and the member cannot be replaced";
     Displaced "displaced" Refuse "the member has founded a cluster beside the one that it belongs to";
-    Cloned "cloned" Refuse "the member has exited for another process that ran on a copy of the same directory";
+    Cloned "cloned" Refuse "another process has run as this member, on a copy of the same directory";
     RolledBack "rolled-back" Refuse "the member has lost data that it had acknowledged, and lacks `--auto-replace`";
     Diverged "diverged" Refuse "a quorum has agreed on a history that conflicts with this member's";
 }

@@ -241,6 +241,29 @@ fn lagging_former_and_unrelated_peers_do_not_mislead_a_member() {
 }
 
 #[test]
+fn unusable_data_does_not_replace_a_member_that_answers() {
+    let flags = &Flags { replaces_itself: true, ..flags(3) };
+    let remains = Remains { incarnation: Some(started().incarnation), directory: None };
+    let answer_of = |from, report| Answer::Report(Report { from, ..report });
+    for directory in &[Directory::RolledBack(remains), Directory::Unusable(remains)] {
+        for (at_own_url, expected) in [
+            (answer_of(OWN, started()), Rule::Cloned),
+            (answer_of(OWN, leaderless(started())), Rule::Cloned),
+            (Answer::Pending, Rule::Asking),
+            (Answer::Silent, Rule::LostData),
+            // This process itself.
+            (Answer::Unready, Rule::LostData),
+            (answer_of(OWN, leaderless(recovered(OTHER, started()))), Rule::LostData),
+        ] {
+            let answers = &[answer_of(NodeId(2), started()), answer_of(NodeId(3), started()), at_own_url];
+            let evidence = Evidence { flags, directory, answers, is_overdue: false };
+            assert_eq!(evidence.own_listed_urls(), ["u1"]);
+            assert_eq!(decide(&evidence).rule, expected, "{evidence:?}");
+        }
+    }
+}
+
+#[test]
 fn a_saved_list_yields_only_to_a_newer_one() {
     let saved = &Directory::Joining(Report { from: ADDED, ..added() });
     let forced = recovered(OURS, running(30, None));

@@ -110,8 +110,13 @@ pub(crate) fn record_halt(config: &Config, reason: &HaltReason, view: &StoreView
 pub(crate) fn record_twin(config: &Config, witness: NodeId, twin: &Twin) -> String {
     let reason = if twin.is_listed { "it is at the listed peer URL" } else { "it has entries that this one lacks" };
     tracing::error!("remote-peer-id" = %witness, reason, "a peer hears another process as this member; exiting");
+    record_clone(config).to_string()
+}
+
+/// Marks the directory as that of a clone, and returns the error to exit with.
+pub(super) fn record_clone(config: &Config) -> JoinError {
     record(config, Marker::Cloned);
-    JoinError::Cloned(config.data_dir.clone()).to_string()
+    JoinError::Cloned(config.data_dir.clone())
 }
 
 pub(super) fn record(config: &Config, marker: Marker) {

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use detcd_core::NodeConfig;
 use detcd_core::start::{Action, Answer, Decision, Directory, Evidence, Flags, JOIN_TIMEOUT, Rule, decide};
 use detcd_core::types::{LogIndex, NodeId};
+use detcd_core::{HaltReason, NodeConfig};
 use tokio::sync::Notify;
 
 use super::error::StartError;
 use super::initial_cluster::list;
 use super::join::{JoinError, Joining};
-use super::survey::Survey;
+use super::survey::{Survey, answers_at_listed_url};
 use super::{directory, etcdutl, force_new_cluster, restore};
 use crate::config::{Config, ids};
 use crate::disk::{DataDir, Marker, database_copy, wal_dir};
-use crate::driver::Published;
+use crate::driver::{End, Published};
 use crate::encryption::Keys;
 use crate::logging::Repeated;
 use crate::logging::advice::FORCE_ADVICE;
@@ -33,6 +33,7 @@ const LISTEN_TIME_MAX: Duration = Duration::from_secs(3);
 const LISTEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// The start of one member.
+#[derive(Clone)]
 pub(crate) struct Start {
     pub config: Config,
     pub dialer: Dialer,
@@ -116,6 +117,7 @@ impl Start {
             survey.add(saved.iter().flat_map(Joining::other_peer_urls));
             survey.add(self.starting.witnesses().into_iter());
             let flags = &flags(founding, survey);
+            add_own_listed_urls(survey, flags, &directory);
             let evidence = Evidence { flags, directory: &directory, answers: &survey.answers, is_overdue: false };
             if loss.is_some() && evidence.is_all_empty() && self.lapse(evidence, &survey.round().await)? {
                 continue;
@@ -231,11 +233,27 @@ impl Start {
             (Rule::OtherName, _) => JoinError::OtherName(member),
             (Rule::OldVersion, _) => JoinError::CannotReplace("has cluster version 6 or later"),
             (Rule::Displaced, _) => JoinError::Displaced(Marker::Displaced.path(&config.data_dir)),
-            (Rule::Cloned, _) => JoinError::Cloned(config.data_dir.clone()),
+            (Rule::Cloned, _) => directory::record_clone(config),
             (Rule::RolledBack, _) => JoinError::RolledBack(config.data_dir.clone()),
             (Rule::Diverged, _) => JoinError::Diverged(config.data_dir.clone()),
             (rule, _) => unreachable!("{rule:?} does not refuse"),
         })
+    }
+
+    /// Marks the directory of a node that has halted for `reason`, and returns how the member ends. If it lacks what
+    /// the member has acknowledged, it is either a rolled-back disk, or a clone of a member that runs elsewhere.
+    pub async fn end_after_halt(&self, reason: HaltReason, published: &Published) -> End {
+        let view = published.view();
+        directory::record_halt(&self.config, &reason, &view);
+        // A node that has halted sends no member list, so the answer is not its own.
+        if let HaltReason::LostAcknowledged { .. } = reason
+            && let Some(member) = published.member()
+            && answers_at_listed_url(self, &view, member).await
+        {
+            tracing::error!(%reason, "another process answers at this member's peer URL; exiting");
+            return End::Failed(directory::record_clone(&self.config).to_string());
+        }
+        End::Halted(reason)
     }
 
     /// Keeps the question open while a joining member has no snapshot. Returns if its next start would turn to another
@@ -264,6 +282,12 @@ impl Start {
         drop(survey);
         std::future::pending().await
     }
+}
+
+fn add_own_listed_urls(survey: &mut Survey<'_>, flags: &Flags, directory: &Directory) {
+    let evidence = Evidence { flags, directory, answers: &survey.answers, is_overdue: false };
+    let urls = Vec::from_iter(evidence.own_listed_urls().iter().flat_map(|url| Url::parse(url)));
+    survey.add(urls.into_iter());
 }
 
 fn flags(config: &Config, survey: &Survey<'_>) -> Flags {

@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
+use detcd_core::StoreView;
 use detcd_core::scaling::Size;
 use detcd_core::start::Answer;
 use detcd_core::types::{ClusterId, NodeId};
@@ -12,6 +13,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use super::initial_cluster::same_urls;
 use super::start::Start;
+use crate::config::Config;
 use crate::os::urls::Url;
 use crate::peers::{MemberList, Starting, ask_for_members, log_cluster_mismatch, peer_urls};
 
@@ -19,6 +21,8 @@ use crate::peers::{MemberList, Starting, ask_for_members, log_cluster_mismatch, 
 const PAUSE: Duration = Duration::from_millis(200);
 /// The pause between two reads of the StatefulSet.
 const API_PAUSE: Duration = Duration::from_secs(1);
+/// How long a member that has halted waits for an answer from its own listed URL, which delays its exit.
+const LISTED_URL_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Reply = io::Result<(Answer, Option<MemberList>)>;
 
@@ -70,8 +74,8 @@ impl<'a> Survey<'a> {
     }
 
     pub fn add(&mut self, urls: impl Iterator<Item = Url>) {
-        let set = self.start.config.stateful_set.as_ref();
-        for url in urls.map(|url| set.and_then(|set| set.relocated(std::slice::from_ref(&url))).unwrap_or(url)) {
+        let config = &self.start.config;
+        for url in urls.map(|url| relocated(config, url)) {
             if !self.urls.contains(&url) {
                 self.urls.push(url);
                 self.answers.push(Answer::Pending);
@@ -156,6 +160,22 @@ impl<'a> Survey<'a> {
             (peer, ask(start, &url).await)
         }));
     }
+}
+
+/// Returns whether a process answers at a listed URL of `member`, as that member of the cluster in `view`.
+pub(super) async fn answers_at_listed_url(start: &Start, view: &StoreView, member: NodeId) -> bool {
+    let urls = view.members().find(|it| it.id == member.0).map(peer_urls).unwrap_or_default();
+    let answers = |url: Url| async move {
+        let reply = start.dialer.host.within(LISTED_URL_TIMEOUT, ask(start, &relocated(&start.config, url))).await;
+        let Some(Ok((Answer::Report(report), _))) = reply else { return false };
+        report.is_from(member, view.cluster_id(), view.founding())
+    };
+    join_all(Vec::from_iter(urls.into_iter().map(answers))).await.contains(&true)
+}
+
+/// Returns the URL of this StatefulSet's pod, if `url` is that of its namesake in another domain.
+fn relocated(config: &Config, url: Url) -> Url {
+    config.stateful_set.as_ref().and_then(|set| set.relocated(std::slice::from_ref(&url))).unwrap_or(url)
 }
 
 async fn ask(Start { config, dialer, starting, .. }: &Start, url: &Url) -> Reply {

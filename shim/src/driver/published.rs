@@ -1,7 +1,7 @@
 //! What the event loop publishes to other tasks and threads.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 
 use detcd_core::clones::{Presence, Twin};
 use detcd_core::types::NodeId;
@@ -18,6 +18,7 @@ pub struct Published {
     view: Mutex<ViewSlot>,
     republished: Condvar,
     status: watch::Sender<NodeStatus>,
+    member: OnceLock<NodeId>,
     auth_enabled: CachePadded<AtomicBool>,
     watchers: AtomicUsize,
     is_hash_urgent: AtomicBool,
@@ -51,6 +52,7 @@ impl Published {
     pub(crate) fn new(view: StoreView, status: NodeStatus) -> Published {
         let auth_enabled = CachePadded(AtomicBool::new(view.auth().is_enabled()));
         Published {
+            member: OnceLock::new(),
             auth_enabled,
             watchers: AtomicUsize::new(0),
             is_hash_urgent: AtomicBool::new(false),
@@ -166,7 +168,15 @@ impl Published {
         drop(previous);
     }
 
+    /// Returns this member's ID, once the node has loaded its data. The status loses it when the node halts.
+    pub(crate) fn member(&self) -> Option<NodeId> {
+        self.member.get().copied()
+    }
+
     pub(crate) fn publish_status(&self, new: NodeStatus) {
+        if new.member != NodeId(0) {
+            self.member.get_or_init(|| new.member);
+        }
         self.status.send_if_modified(|old| {
             let soft_state = |status: &NodeStatus| {
                 let NodeStatus { phase, role, term, leader, unheard, version, readiness, members, .. } = *status;

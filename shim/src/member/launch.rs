@@ -191,10 +191,14 @@ impl Launch {
         };
         let driver = driver.with_queue_limits(limits).publishing_to(Arc::clone(&published));
         host.dedicated("hashes", hashing::run(host.clone(), hash_queue, Arc::clone(&published), Arc::clone(&inbox)))?;
-        let config = self.start.config.clone();
-        let record = move |reason: &HaltReason| record_halt(&config, reason, &published.view());
+        let start = self.start.clone();
+        // The node's thread cannot open connections.
+        let runtime = host.runtime();
+        let after_halt = move |reason: HaltReason| async move {
+            runtime.run(async move { start.end_after_halt(reason, &published).await }).await
+        };
         host.clone().dedicated("node", async move {
-            let running = AssertUnwindSafe(real_backend::run(driver, host, shared, &end, record));
+            let running = AssertUnwindSafe(real_backend::run(driver, host, shared, &end, after_halt));
             if !matches!(running.catch_unwind().await, Ok(Some(()))) {
                 inbox.close();
                 end.send_replace(Some(End::Panicked));

@@ -144,16 +144,16 @@ impl RealBackend {
 }
 
 /// Runs the node until it stops or halts, on `shared` or else on this thread, which must be a dedicated one. Sends the
-/// reason to `end`. Returns `None` if the task on `shared` has failed.
+/// reason to `end`, or for a halt what `after_halt` makes of it. Returns `None` if a task has failed.
 ///
 /// A clean stop is reported after all disk actions have finished. A halt is reported before waiting for the disk,
 /// because a hung disk may be its cause.
-pub async fn run(
+pub async fn run<F: Future<Output = Option<End>>>(
     mut driver: Driver<RealBackend>,
     host: Host,
     shared: Option<Runtime>,
     end: &watch::Sender<Option<End>>,
-    record_halt: impl FnOnce(&detcd_core::HaltReason),
+    after_halt: impl FnOnce(detcd_core::HaltReason) -> F,
 ) -> Option<()> {
     let running = async move {
         if let Err(error) = crate::logging::log_outputs::queue_on_this_thread(&host) {
@@ -171,9 +171,10 @@ pub async fn run(
         // A member that stops its own node has already said why.
         end.send_modify(|end| _ = end.get_or_insert(how));
     } else {
-        if let End::Halted(reason) = &how {
-            record_halt(reason);
-        }
+        let how = match how {
+            End::Halted(reason) => after_halt(reason).await?,
+            other => other,
+        };
         end.send_replace(Some(how));
         backend.disk.close(Some(DISK_TIME_MAX)).await;
     }
@@ -232,8 +233,9 @@ mod tests {
                 archive: None,
             },
         );
+        let after_halt = |reason| std::future::ready(Some(End::Halted(reason)));
         let thread =
-            std::thread::spawn(move || crate::os::tasks::block_on(run(driver, Host::start(), None, &end, |_| {})));
+            std::thread::spawn(move || crate::os::tasks::block_on(run(driver, Host::start(), None, &end, after_halt)));
         let begin = std::time::Instant::now();
         while ended.borrow().is_none() && begin.elapsed() < DISK_TIME_MAX * 4 / 5 {
             std::thread::sleep(Duration::from_millis(5));

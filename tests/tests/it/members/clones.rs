@@ -35,21 +35,11 @@ fn expect_exit(cluster: &mut Cluster, place: usize) -> String {
     cluster.members()[place].log()
 }
 
-/// Returns whether the peer has connected to the original's URL again after its restart.
-fn has_dialled_original(cluster: &Cluster, peer: usize) -> bool {
-    let url = format!(r#""url":"{}""#, cluster.members()[ORIGINAL].peer_url());
-    let log = cluster.members()[peer].log();
-    let is_dialled = |line: &&str| line.contains("established TCP streaming connection") && line.contains(&url);
-    log.lines().filter(is_dialled).count() >= 2
-}
-
 /// Follows the advice of `Rule::Cloned`, `JoinError::Cloned`.
 #[test]
 fn a_clone_exits_beside_its_original_stays_down_without_it_and_can_be_restored() {
     let (mut cluster, clone) = with_a_clone();
     cluster.restart(ORIGINAL).expect("it resumes");
-    // Until then, the leader may send its heartbeats to the clone, which would exit as rolled back.
-    wait_for("the links to the original", || (0..ORIGINAL).all(|peer| has_dialled_original(&cluster, peer)));
     write_everywhere(&cluster, &[0, 1, 2], "after");
     assert!(expect_exit(&mut cluster, clone).contains("another process runs as this member"));
     cluster.kill(ORIGINAL);

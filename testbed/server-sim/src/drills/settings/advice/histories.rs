@@ -7,9 +7,11 @@ use super::operator::{FORCE, FORCE_ADVICE, KEY, Operator, in_data_dir, own_machi
 use crate::clients::probes::{get, metric, scrape};
 use crate::drills::settings::cluster::{check_equal, machines};
 use crate::drills::{Drill, DrillResult, or_retry};
+use crate::flags::peer_url;
 use crate::host::world::{SECOND, sleep};
 
 const ROLLED_BACK: &str = "lost data that it had acknowledged";
+const CLONED: &str = "another process runs as this member";
 const DIVERGED: &str = "differs from that of a quorum";
 const REPORT: &str = "ERROR a member has another history, and may have the only copy of acknowledged writes";
 
@@ -46,6 +48,46 @@ pub(super) async fn rolled_back_disk(drill: &Drill) -> DrillResult {
             }
             _ => operator.replace(leader, machine).await?,
         }
+        operator.check_serving(&all, "new").await?;
+    }
+    Ok(())
+}
+
+/// The leader reaches a clone while no peer hears the original, which is cut off from them or down. The clone has the
+/// member's own flags, and `--auto-replace`. Once both have run at the same time, it stays down.
+pub(super) async fn unwitnessed_clone(drill: &Drill) -> DrillResult {
+    for is_original_down in [false, true] {
+        let operator = Operator::new(drill);
+        let all @ [leader, follower, original] = operator.found_three().await?;
+        let clone = own_machine();
+        operator.mount(clone, operator.image(original));
+        operator.put(original, "new").await?;
+        sleep(SECOND).await;
+        let links = [leader, follower].map(|peer| [(peer, original), (original, peer)]).concat();
+        let links = if is_original_down { &[] } else { &links[..] };
+        operator.world.lock().tcp.network.set_cut(links, true);
+        if is_original_down {
+            operator.kill(original);
+        }
+        // The peers give up their connections.
+        sleep(7 * SECOND).await;
+
+        let url = peer_url(&operator.world, original);
+        let own = format!("--name={original} --initial-advertise-peer-urls={url}");
+        let flags = format!("{} {own} --auto-replace", operator.founding());
+        if is_original_down {
+            operator.spawn(clone, &flags);
+            operator.read_exit(clone, &[ROLLED_BACK]).await?;
+            operator.start(original, &operator.founding()).await?;
+        }
+        operator.spawn(clone, &flags);
+        operator.read_exit(clone, &[CLONED]).await?;
+
+        operator.kill(original);
+        operator.spawn(clone, &flags);
+        operator.read_exit(clone, &[CLONED]).await?;
+        operator.world.lock().tcp.network.set_cut(links, false);
+        operator.spawn(original, &operator.founding());
         operator.check_serving(&all, "new").await?;
     }
     Ok(())

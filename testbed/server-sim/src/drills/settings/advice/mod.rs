@@ -27,6 +27,7 @@ pub(in crate::drills) const DRILLS: &[(&str, Body)] = drills![
     directories::failed_disk,
     directories::removed_member,
     histories::rolled_back_disk,
+    histories::unwitnessed_clone,
     histories::diverged_member,
     histories::no_agreement,
     quorums::lost_quorum,
