@@ -142,10 +142,12 @@ impl Receiving {
 }
 
 impl Arriving {
-    /// The chunks that wait for the disk shrink the window, once they would fill it.
+    /// The chunks that wait for the disk shrink the window, once they would fill it. If memory is too tight for the
+    /// snapshot's state, they do so at once, and all buffers together take one window.
     fn capacity(&self) -> usize {
         let waiting: usize = self.waiting.iter().map(Vec::len).sum();
-        self.window.saturating_sub(waiting.saturating_sub(self.window))
+        let spare = if self.loader.keeps_state() { self.window } else { 0 };
+        self.window.saturating_sub(waiting.saturating_sub(spare))
     }
 
     /// Takes the bytes of the next write.
@@ -653,6 +655,15 @@ mod tests {
     use super::*;
     use crate::snapshot::SnapshotWriter;
     use crate::types::ClusterId;
+
+    #[test]
+    fn a_snapshot_that_goes_only_to_disk_buffers_one_window() {
+        let waiting = VecDeque::from([vec![Bytes::new(); 3]]);
+        let mut arriving = Arriving { window: 4, waiting, ..Arriving::default() };
+        assert_eq!(arriving.capacity(), 4);
+        arriving.loader.drop_state();
+        assert_eq!(arriving.capacity(), 1);
+    }
 
     #[test]
     fn a_chunk_that_ends_before_a_checksum_is_not_written_yet_and_cannot_be_the_last() {
