@@ -26,7 +26,7 @@ use std::fmt;
 
 use crate::effect::HaltReason;
 use crate::encryption::KeyError;
-use crate::state_machine::StateMachine;
+use crate::state_machine::{StateMachine, StoreView};
 use crate::types::ClusterId;
 
 pub(crate) use file_name::RESERVE_FILE;
@@ -62,6 +62,13 @@ const MAGIC_COMPRESSED: &[u8; 8] = b"detcdck6";
 
 /// The magic bytes of a cluster at version 1, whose header lacks the fields added since.
 const MAGIC_OF_VERSION_1: &[u8; 8] = b"detcdck3";
+
+/// Returns an upper bound on the size of a snapshot of `view`, without its header.
+pub(crate) fn snapshot_bytes(view: &StoreView) -> u64 {
+    // As much again covers the framing, even of a chunk with one lease.
+    let lease_bytes = 2 * LEASE_BYTES as u64;
+    view.stored_bytes() + view.lease_count() * lease_bytes + view.auth().stored_bytes()
+}
 
 /// What a chunk contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -122,7 +122,8 @@ impl StoreView {
     }
 
     /// Returns the stored bytes that the sweep has freed on this member since the store was loaded.
-    pub(crate) fn swept_bytes(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn swept_bytes(&self) -> u64 {
         self.store.mvcc.swept_bytes
     }
 
@@ -292,13 +293,6 @@ impl StoreView {
     /// Returns the approximate memory that deleting all keys would add until the next compaction, in bytes. O(1).
     pub fn deletion_bytes(&self) -> u64 {
         self.store.size().deletion_bytes()
-    }
-
-    /// Returns an upper bound on the size of a snapshot, without its header.
-    pub(crate) fn snapshot_bytes(&self) -> u64 {
-        /// The maximum size of a lease in a snapshot.
-        const LEASE_BYTES_MAX: u64 = 64;
-        self.stored_bytes() + self.lease_count() * LEASE_BYTES_MAX + self.auth().stored_bytes()
     }
 
     /// Returns the logical size with the history, less what compression saves on this member. It is an upper bound on

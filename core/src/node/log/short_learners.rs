@@ -14,6 +14,7 @@ use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::peer::Speaker;
+use crate::snapshot::snapshot_bytes;
 use crate::state_machine::StoreView;
 use crate::time::Instant;
 use crate::types::{LogIndex, NodeId};
@@ -61,7 +62,7 @@ impl Log {
             return;
         }
         let is_behind = peer.history.is_none_or(|history| history.commit < view.applied().0);
-        if is_behind && view.snapshot_bytes() <= capacity_bytes {
+        if is_behind && snapshot_bytes(view) <= capacity_bytes {
             if self.consensus.offer_snapshot(learner) {
                 out.mark(Mark::ShortLearnerOfferedSnapshot);
             }

@@ -13,6 +13,7 @@ use crate::node::member::Member;
 use crate::node::store::repacking::Need;
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
+use crate::snapshot::snapshot_bytes;
 use crate::types::NodeId;
 
 impl Member {
@@ -24,7 +25,6 @@ impl Member {
         // A member whose store is about to be replaced is judged by the new one.
         let may_raise = !log.consensus.is_learner() && snapshots.receiving.is_idle();
         maintenance.memory.update_alarm(ctx, clients, store, may_raise, out);
-        snapshots.memory = with_reserve;
         store.hashes.skip_overdue(store.state.as_view(), with_reserve, out);
         let need = match (maintenance.memory.is_low(), maintenance.memory.is_scarce) {
             (true, _) => Need::Alarm,
@@ -42,8 +42,7 @@ impl Member {
     fn capacity_bytes(&self) -> Option<u64> {
         let receiving = &self.snapshots.receiving;
         let is_low = self.maintenance.memory.is_low() && self.log.consensus.is_learner() && receiving.is_idle();
-        let beside_own =
-            is_low.then(|| receiving.headroom.capacity_beside(self.store.state.as_view().snapshot_bytes()));
+        let beside_own = is_low.then(|| receiving.headroom.capacity_beside(snapshot_bytes(self.store.state.as_view())));
         beside_own.into_iter().chain(receiving.headroom.capacity_after_refusal()).min()
     }
 

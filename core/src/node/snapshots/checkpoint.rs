@@ -176,12 +176,13 @@ impl Snapshots {
         self.reserve.maintain(ctx, log, store, is_busy);
         // The reserve's space is for the checkpoint file. Once that is done, its snapshot record may need a segment.
         log.writer.yield_space(self.checkpoints.writing.is_some() && self.reserve.is_gone());
+        let is_memory_scarce = self.memory().reaches(MemoryUse::WARNING_PERCENT);
         let Some(writing) = &mut self.checkpoints.writing else { return };
         if writing.file.is_idle() {
             writing.view = writing.file.view().expect("an idle file has its writer").clone();
             // A job adds a round trip through the driver to each write.
             let usual = if ctx.config.background_threads > 0 { 2 } else { 1 };
-            let is_busy = store.has_compression_backlog(ctx) || self.memory.reaches(MemoryUse::WARNING_PERCENT);
+            let is_busy = store.has_compression_backlog(ctx) || is_memory_scarce;
             let count = if is_busy { CHUNKS_PER_WRITE_BUSY } else { usual };
             writing.file.push_next(count, ctx.config.checkpoint_chunk_bytes, &mut log.jobs, &mut log.disk);
         }
@@ -236,7 +237,7 @@ impl Snapshots {
             || bytes + entries * ENTRY_BYTES < store.state.as_view().stored_bytes() / LOG_PARTS_SENDING;
         let needed = self.sending.oldest_needed(base).filter(|_| may_grow);
         let at_most = match needed {
-            Some(needed) if self.sending.newest.may_keep(bytes.saturating_sub(bytes_max), self.memory) => {
+            Some(needed) if self.sending.newest.may_keep(bytes.saturating_sub(bytes_max), self.memory()) => {
                 needed.min(applied)
             }
             _ => applied,

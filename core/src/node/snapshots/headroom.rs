@@ -23,7 +23,7 @@ const RETRY_ELECTION_TIMEOUTS: u32 = 600;
 #[derive(Default)]
 pub(crate) struct Headroom {
     /// With the reserve for deletions.
-    measured: MemoryUse,
+    pub(super) measured: MemoryUse,
     /// The size of the incoming state at that time.
     measured_incoming_bytes: u64,
     /// The lowest use beside the incoming state since the transfer began. Later ones may include garbage.

@@ -27,16 +27,19 @@ pub(crate) struct Snapshots {
     pub(crate) reserve: Reserve,
     /// Damaged files, which are kept until the member has been rebuilt from its peers.
     pub(crate) damaged_files: Vec<FileName>,
-    /// The last measurement, with the reserve for deletions.
-    pub(crate) memory: MemoryUse,
 }
 
 impl Snapshots {
     /// Creates the state for a member with these recovered checkpoints and no transfer in progress.
     pub(crate) fn new(checkpoints: Checkpoints, damaged_files: Vec<FileName>) -> Snapshots {
-        let (sending, receiving) = (Sending::default(), Receiving::default());
-        let memory = MemoryUse::default();
-        Snapshots { checkpoints, sending, receiving, reserve: Reserve::default(), damaged_files, memory }
+        let sending = Sending::default();
+        let receiving = Receiving::default();
+        Snapshots { checkpoints, sending, receiving, reserve: Reserve::default(), damaged_files }
+    }
+
+    /// Returns the last measurement of the memory, with the reserve for deletions.
+    fn memory(&self) -> MemoryUse {
+        self.receiving.headroom.measured
     }
 
     /// Returns whether a checkpoint is being written, or a snapshot sent.

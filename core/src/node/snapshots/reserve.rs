@@ -13,7 +13,7 @@ use crate::input::{DiskError, DiskReply};
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::Store;
-use crate::snapshot::{CHECKPOINT_DIR, RESERVE_FILE};
+use crate::snapshot::{CHECKPOINT_DIR, RESERVE_FILE, snapshot_bytes};
 use crate::types::DiskOp;
 
 /// The number of ticks before a failed allocation is retried, and for which the WAL may lack space before it gets the
@@ -65,7 +65,7 @@ pub(crate) enum ReserveProgress {
 
 /// Returns an upper bound on the size of the next checkpoint. A record's stored size exceeds its size in the file.
 fn checkpoint_bytes(store: &Store) -> u64 {
-    store.state.as_view().snapshot_bytes() + HEADER_BYTES_MAX
+    snapshot_bytes(store.state.as_view()) + HEADER_BYTES_MAX
 }
 
 impl Reserve {

@@ -115,7 +115,7 @@ impl Snapshots {
         out.activity.events.push(Event::SnapshotSendStarted { to, index: meta.index });
         self.sending.catching_up.remove(&to);
         let compacted = store.state.as_view().compacted();
-        let pinned = Pinned::new(store.state.as_view(), self.memory);
+        let pinned = Pinned::new(store.state.as_view(), self.memory());
         self.sending.newest = pinned;
         self.sending.to.insert(to, Attempt { meta: meta.clone(), window, until, compacted, pinned, read_bytes: 0 });
         true
@@ -191,7 +191,7 @@ impl Snapshots {
             let late = *until <= ctx.now || holds_memory && is_stalled(window.progressed_at);
             let acknowledged = !log.consensus.wants_snapshot(peer);
             let kept_bytes = if all_sent { 0 } else { pinned.bytes(store.state.as_view()) };
-            if !acknowledged && !late && pinned.may_keep(kept_bytes, self.memory) {
+            if !acknowledged && !late && pinned.may_keep(kept_bytes, self.memory()) {
                 continue;
             }
             self.sending.forget(peer, acknowledged, out);
