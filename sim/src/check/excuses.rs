@@ -121,8 +121,8 @@ excuses! {
     /// Files and due checkpoints are checked only while the disk is idle and has space, and no snapshot is arriving.
     /// A step that only adds a call to a batch leaves them to the next.
     Skips StorageNotAtRest = "storage: not at rest",
-    /// From 87 % of its memory limit, a leader may end a transfer during which it has swept records, and drop a log
-    /// that exceeds its budget by 1 % of the limit.
+    /// From 89 % of its memory limit, or 87 % if its use has grown, a leader may end a transfer during which it has
+    /// swept over 1 % of the limit, and drop a log that exceeds its budget by as much.
     Excuses TransferNearAlarm = "storage: transfer near the alarm",
     /// A member reports where its in-memory log begins, when a checkpoint starts, and when snapshot transfers start and
     /// end.

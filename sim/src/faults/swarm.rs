@@ -148,6 +148,15 @@ pub(crate) fn low_memory(draw: u64) -> FaultSpec {
     FaultSpec { duration_ms: Some(Span::new(100, 3_000)), ..template(FaultKind::LowMemory, draw) }
 }
 
+/// Returns the template of a leader that is often low on memory, so also while it sends a snapshot.
+pub(crate) fn low_leader() -> FaultSpec {
+    FaultSpec {
+        per_minute: Some(Span::new(20, 30)),
+        duration_ms: Some(Span::new(500, 3_000)),
+        ..FaultSpec::new(FaultKind::LowMemory, FaultTarget::one_of(Group::Leader))
+    }
+}
+
 /// Draws the template of members that can hold the store, but not twice, for most of the run.
 pub(crate) fn tight_memory(draw: u64) -> FaultSpec {
     let place = FaultTarget::all_of(Group::Any);

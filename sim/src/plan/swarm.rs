@@ -291,10 +291,11 @@ impl Focus {
         }
     }
 
-    /// Draws a memory limit for some of the runs that have many snapshots or learners.
+    /// Draws a shortage of memory for some of the runs that have many snapshots or learners.
     fn memory_limit(self, draw: u64) -> Option<FaultSpec> {
         match self {
             Focus::Snapshots if permille(draw, 400) => Some(swarm_faults::tight_memory(nth(draw, 0))),
+            Focus::Snapshots if permille(nth(draw, 1), 500) => Some(swarm_faults::low_leader()),
             Focus::Nothing if permille(draw, 100) => Some(swarm_faults::tight_memory(nth(draw, 0))),
             Focus::Reconfiguration | Focus::Growth | Focus::Replacement if permille(draw, 200) => {
                 Some(swarm_faults::small_followers(nth(draw, 0)))

@@ -6,8 +6,9 @@
 //! * Half of `log_bytes_max` stays in the first case, and `catchup_entries` in the second.
 //! * Within the larger limits, a leader keeps the entries after a snapshot until its recipient has caught up.
 //! * A leader does not give up a transfer before its timeout.
-//! * From 87 % of its memory limit, it may give up a transfer whose view keeps swept records, and a log that exceeds
-//!   `log_bytes_max` by a hundredth of the limit.
+//! * Near its memory limit, it may give up a transfer during which it has swept more than 1 % of that limit, and a log
+//!   that exceeds `log_bytes_max` by as much. That is from 89 %, or from 87 % if its use has grown by more than 1 %
+//!   since the transfer began.
 
 use std::collections::VecDeque;
 
@@ -26,7 +27,9 @@ const SENDING_FACTOR: u64 = 8;
 const TRANSFER_ELECTION_TIMEOUTS: u32 = 3;
 
 /// The share of the memory limit from which a leader may give up what it keeps for a snapshot.
-const NEAR_ALARM_PERCENT: u64 = 87;
+const NEAR_ALARM_PERCENT: u64 = 89;
+/// The same, if its use has grown since the transfer began.
+const GROWN_PERCENT: u64 = 87;
 
 /// A follower that is receiving a snapshot, or is catching up after it.
 #[derive(Debug)]
@@ -36,8 +39,9 @@ struct Transfer {
     /// The earliest time, by the leader's clock, at which the current stage can time out.
     until: Instant,
     is_acknowledged: bool,
-    /// How many records the leader had swept at the start.
-    swept_records: u64,
+    /// What the leader had swept, and the memory that it used, at the start.
+    swept_bytes: u64,
+    used_bytes: u64,
 }
 
 /// The in-memory log of one incarnation of a member.
@@ -56,8 +60,10 @@ pub(super) struct Memory {
     measured: MemoryUse,
     /// The size of that reserve after the last step.
     deletion_bytes: u64,
-    /// The number of swept records after the last step.
-    swept_records: u64,
+    /// The size of the swept records after the last step.
+    swept_bytes: u64,
+    /// The use when the newest transfer began, by which the log is judged.
+    newest_used_bytes: u64,
     /// Whether the member has given up something for lack of memory. The checker takes and counts that.
     pub(super) has_given_up: bool,
 }
@@ -100,13 +106,26 @@ impl Memory {
 
     /// Checks a step whose applied entries have been added.
     pub(super) fn step_ended(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), Finding> {
+        // The log may be trimmed before or after a transfer begins in this step.
+        let former_used_bytes = self.newest_used_bytes;
         if !self.transfers.is_empty() || !step.events.is_empty() {
             self.follow_transfers(config, step)?;
         }
         self.commit = step.status.commit;
-        self.swept_records = step.view.swept_records();
+        self.swept_bytes = step.view.swept_bytes();
         self.deletion_bytes = step.view.deletion_bytes();
-        if step.log_base == self.base { self.check_kept(config, step) } else { self.trim(config, step) }
+        if step.log_base == self.base {
+            return self.check_kept(config, step);
+        }
+        self.trim(config, step, former_used_bytes.min(self.newest_used_bytes))
+    }
+
+    /// Returns whether a leader may give up `kept_bytes` for a transfer that began at a use of `used_bytes`.
+    fn may_give_up(&self, kept_bytes: u64, used_bytes: u64) -> bool {
+        let negligible_bytes = self.measured.share_bytes(1);
+        let has_grown = self.measured.used_bytes.saturating_sub(used_bytes) > negligible_bytes;
+        let percent = if has_grown { GROWN_PERCENT } else { NEAR_ALARM_PERCENT };
+        kept_bytes > negligible_bytes && self.measured.reaches(percent)
     }
 
     fn follow_transfers(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), Finding> {
@@ -117,9 +136,12 @@ impl Memory {
             match *event {
                 Event::SnapshotSendStarted { to, index } => {
                     self.has_sent_snapshot = true;
-                    let swept_records = self.swept_records;
-                    self.transfers
-                        .insert(to, Transfer { needs_after: index, until, is_acknowledged: false, swept_records });
+                    let swept_bytes = self.swept_bytes;
+                    let used_bytes = self.measured.used_bytes;
+                    self.newest_used_bytes = used_bytes;
+                    let transfer =
+                        Transfer { needs_after: index, until, is_acknowledged: false, swept_bytes, used_bytes };
+                    self.transfers.insert(to, transfer);
                 }
                 Event::SnapshotSendEnded { to, is_acknowledged: true } => {
                     if let Some(transfer) = self.transfers.get_mut(&to) {
@@ -133,8 +155,8 @@ impl Memory {
                         || step.notes.contains(&Note::Mark(Mark::SnapshotAttemptOutdated.text()));
                     let Some(transfer) = self.transfers.remove(&to) else { continue };
                     let is_early = step.now < transfer.until && is_steady && !is_restarted;
-                    let has_swept = step.view.swept_records() > transfer.swept_records;
-                    if is_early && has_swept && self.measured.reaches(NEAR_ALARM_PERCENT) {
+                    let kept_bytes = step.view.swept_bytes().saturating_sub(transfer.swept_bytes);
+                    if is_early && self.may_give_up(kept_bytes, transfer.used_bytes) {
                         self.has_given_up = true;
                     } else if is_early {
                         return Err(finding!("gives up a snapshot transfer before its timeout").about(Topic::Snapshots));
@@ -166,8 +188,8 @@ impl Memory {
         Ok(())
     }
 
-    /// Checks a step that has dropped entries.
-    fn trim(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), Finding> {
+    /// Checks a step that has dropped entries. The newest transfer began at a use of `used_bytes`.
+    fn trim(&mut self, config: &NodeConfig, step: &StepEnd<'_>, used_bytes: u64) -> Result<(), Finding> {
         let entries_before = self.applied.len() as u64;
         let (mut bytes_before, mut last_bytes) = (step.log_bytes, 0);
         while self.base < step.log_base {
@@ -191,7 +213,7 @@ impl Memory {
             self.transfers.clear();
         }
         let excess_bytes = bytes_before.saturating_sub(config.log_bytes_max);
-        if self.measured.reaches(NEAR_ALARM_PERCENT) && excess_bytes > self.measured.share_bytes(1) {
+        if self.may_give_up(excess_bytes, used_bytes) {
             self.has_given_up |= !self.transfers.is_empty();
             self.transfers.clear();
         }
