@@ -119,7 +119,7 @@ fn values_and_faults_can_be_typed_as_people_do() {
 #[test]
 fn a_step_whose_fault_falls_short_leaves_the_bounds_untested() {
     for (steps, phase, expected) in [
-        ("'no-space all for 1s'", "", "step 1 (`no-space`) had no effect"),
+        ("'no-space all for 1s'", "knobs.wal_segment_bytes = '1MB'", "step 1 (`no-space`) had no effect"),
         ("'sleep 2s', 'isolate follower for 20s'", "phases.faults = '3s'", "step 2 (`isolate`) was cut short"),
         ("'sleep 2s', 'crash leader'", "", "the load ends before"),
         ("'sleep 2s', { do = 'crash leader', name = 'x' }, 'start x'", "", "the load ends before"),
@@ -142,9 +142,23 @@ fn a_fill_does_not_dilute_the_figures_of_the_workload() {
 }
 
 #[test]
-fn a_fault_without_effect_is_a_warning_beside_steps_that_expect_something() {
-    let warnings = run("'no-space all for 5s', { do = 'put a 1', expect = 'ok' }", "").warnings;
-    assert!(warnings.concat().contains("step 1 (`no-space`) had no effect"), "{warnings:?}");
+fn a_run_is_inconclusive_unless_a_fault_has_an_effect_and_lists_each_that_has_none() {
+    let full = "'no-space follower for 5s', { do = 'put a 1', expect = 'ok' }";
+    assert_eq!(run(full, "").why_inconclusive(), None, "it strikes with the default knobs");
+    let idle = run(full, "knobs.wal_segment_bytes = '1MB'");
+    assert_eq!(idle.why_inconclusive().as_deref(), Some("no fault had an effect"));
+    let partial = run(&format!("{full}, 'kill follower for 1s'"), "knobs.wal_segment_bytes = '1MB'");
+    assert_eq!(partial.why_inconclusive(), None);
+    assert!(matches!(&partial.not_tested()[..], [gap] if gap.starts_with("step 1 (`no-space`) had no effect")));
+}
+
+#[test]
+fn a_removed_member_is_no_follower() {
+    let steps = "'move-leader m1', { until = 'member remove m3' }, 'kill follower for 1s'";
+    for seed in 0..6 {
+        let report = detcd_sim::run(&scenario(&format!("nodes = 3\nsteps = [{steps}]")), seed, &Default::default());
+        assert_eq!(report.impact.faults[0].machine.as_deref(), Some("m2"));
+    }
 }
 
 #[test]

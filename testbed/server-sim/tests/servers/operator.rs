@@ -92,7 +92,7 @@ fn an_operator_needs_a_procedure_and_faults_under_which_it_can_complete() {
     assert!(error("server.operator.mistakes = ['typo']").contains("`mistyped-url`"));
     assert!(error("server.operator = {}\nusers = {}").contains("excludes `swarm` and `[users]`"));
     let isolation = "server.operator = {}\nfaults = [{ kind = 'isolate', at_ms = [0], duration_ms = 1 }]";
-    assert!(error(isolation).contains("expected: restart, crash, delay"));
+    assert!(error(isolation).contains("expected: restart, crash, kill, delay"));
 }
 
 #[test]

@@ -37,7 +37,7 @@ fn a_disk_fault_without_an_effect_tests_no_bound_and_the_disaster_is_no_leader_c
     let mut scenario = scenario("{ kind = 'no-space', at_ms = [1500], duration_ms = 1 }", 0);
     scenario.expect.leader_changes_max = Some(0);
     let untested = passing(&scenario, 1).untested.concat();
-    assert!(untested.contains("it met no disk operation"), "{untested}");
+    assert!(untested.contains("it counts only if an allocation fails"), "{untested}");
 }
 
 #[test]
@@ -46,11 +46,13 @@ fn a_cluster_survives_every_kind_of_fault_of_this_level_and_passes_the_drills() 
     let fault = |(n, kind): (usize, &FaultKind)| {
         let duration = if kind.is_instant() { "" } else { ", duration_ms = 300" };
         let strength = if kind.strengths().is_some() { ", strength = 300" } else { "" };
-        format!("{{ kind = '{}', at_ms = [{}]{duration}{strength} }}", kind.name(), n * 100)
+        format!("{{ kind = '{}', at_ms = [{}]{duration}{strength} }}", kind.name(), n * 90)
     };
     let report = passing(&scenario(&kinds.iter().enumerate().map(fault).collect::<Vec<_>>().join(", "), 1_000), 2);
-    // Two kinds may have no effect: three members in a ring all reach each other, and a bridge may cut nothing.
-    assert!(report.faults.len() >= kinds.len() - 2, "{:?}", report.faults);
+    // Faults that overlap mask each other. The conformance test has the effect of each kind alone.
+    let started = std::collections::BTreeSet::from_iter(report.impact.faults.iter().map(|fault| &fault.kind));
+    // Three members in a ring all reach each other, a bridge may cut nothing, and a member may be down at its restart.
+    assert!(started.len() >= kinds.len() - 3 && report.faults.len() >= kinds.len() / 2, "{:?}", report.faults);
     // Some drills are skipped unless the run is long, or the seed draws the settings that they need.
     assert!(report.marks.keys().filter(|mark| mark.starts_with("drill: ")).count() >= 46, "{:?}", report.marks);
 }

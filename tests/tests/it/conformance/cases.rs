@@ -12,12 +12,14 @@ pub struct Case {
     pub is_sorted: bool,
     /// The exit status, which is 1 if the fault breaks an assumption of Raft.
     pub status: i32,
+    /// Further knobs, each after a comma.
+    pub knobs: &'static str,
     /// The fields of `[server]`.
     pub server: &'static str,
 }
 
 fn case(steps: &[&'static str], seen: &'static str) -> Case {
-    Case { steps: steps.to_vec(), seen, is_sorted: false, status: 0, server: "" }
+    Case { steps: steps.to_vec(), seen, is_sorted: false, status: 0, knobs: "", server: "" }
 }
 
 /// Returns the cases of a kind. Those for programs have none: `testbed/server-sim/tests/` has their tests.
@@ -54,7 +56,10 @@ pub fn of(kind: FaultKind) -> Vec<Case> {
         SyncError => vec![case(&["sync-error m3"], "wwu")],
         RotTail => vec![case(&["rot-tail m3 as lost-sectors"], "wwu")],
         Rot => vec![case(&["rot m3"], "wwu")],
-        MisdirectedWrite => vec![case(&["misdirected-write m3"], "wwu")],
+        // Only data below the durability watermark is moved.
+        MisdirectedWrite => {
+            vec![Case { knobs: ", wal_mark_interval_bytes = 512", ..case(&["misdirected-write m3"], "wwu") }]
+        }
         Wipe => vec![case(&["sleep 3s", "wipe m3"], "wwu")],
         ClockSkew => vec![case(&["clock-skew m3 by 20%"], "www")],
         ClockStep => vec![case(&["clock-step m3 by 5s"], "www")],

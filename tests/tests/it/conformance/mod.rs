@@ -30,9 +30,10 @@ fn scenario(case: &Case, rest: &str) -> String {
     steps.push("'sleep 2s'".into());
     format!(
         "name = 'case'\nnodes = {members}\nphases.warmup = 0\n\
-         knobs = {{ heartbeat_interval = '50ms', election_timeout = '500ms' }}\n\
+         knobs = {{ heartbeat_interval = '50ms', election_timeout = '500ms'{} }}\n\
          workload = {{ ops_per_second = 60, timeout = '1500ms', open_loop = true, value_bytes = 200, \
          mix = {{ put = 1, others = 0 }} }}\nsteps = [{}]\n{rest}",
+        case.knobs,
         steps.join(", ")
     )
 }
@@ -40,12 +41,12 @@ fn scenario(case: &Case, rest: &str) -> String {
 /// Returns the exit status and the result of a run.
 fn run(level: Level, case: &Case, rest: &str) -> (Option<i32>, Value) {
     let directory = tempdir().expect("a directory");
-    fs::write(directory.path().join("case.toml"), scenario(case, rest)).expect("written");
+    let server = if level == Level::Server { format!("server = {{ {} }}", case.server) } else { String::new() };
+    fs::write(directory.path().join("case.toml"), scenario(case, &format!("{server}\n{rest}"))).expect("written");
     let mut command =
         Command::new(launch::programs(&["detcd-sim", "detcd-server-sim", "detcd-real"]).join("detcd-sim"));
     match level {
         Level::Real => command.args(["real", "--server"]).arg(launch::detcd()),
-        Level::Server => command.args(["run", "--set", &format!("server={{{}}}", case.server)]),
         _ => command.arg("run"),
     };
     command.args(["case.toml", "--seed=1", "--out=.", "--json", "--deny-inconclusive"]);
@@ -64,7 +65,7 @@ fn seen(result: &Value, members: usize) -> String {
     let letter = |number: usize| match ["put", "get"].map(|verb| result_of(verb, &format!("m{number}"))) {
         [put, _] if put.starts_with("revision") => 'w',
         [_, get] if get.starts_with("count") => 'r',
-        [_, "timeout"] => 't',
+        [_, get] if get.starts_with("timeout") => 't',
         [_, "unreachable"] => 'u',
         _ => '?',
     };
