@@ -68,8 +68,8 @@ pub struct Observed {
     pub warning: Option<String>,
 }
 
-/// What the warning of a history starts with if its check was inconclusive.
-const INCONCLUSIVE: &str = "inconclusive";
+/// What the first warning of an inconclusive run or history starts with.
+pub(crate) const INCONCLUSIVE: &str = "inconclusive";
 
 impl Observed {
     fn of(RunSelector { what, from, private_key, .. }: &RunSelector) -> Result<Observed, UsageError> {
@@ -227,11 +227,11 @@ impl Origin {
         };
         let report = runner::simulate_traced(&run.source, run.seed, &options(&run.options), &mut sink);
         let finding = report.verdict.violation().map(|violation| violation.finding.clone());
-        let mut warnings = report.warnings.clone();
-        if finding.is_none() {
-            warnings.extend(report.shortfalls.iter().map(|what| format!("not valid: it has {what}")));
-            warnings.extend(report.untested.iter().map(|why| format!("not valid: {why}")));
-        }
+        let inconclusive = report.why_inconclusive().map(|why| format!("{INCONCLUSIVE}: {why}"));
+        let not_tested = report.not_tested();
+        let others = report.warnings.iter().filter(|what| !not_tested.contains(what)).cloned();
+        let gaps = not_tested.iter().map(|what| format!("not tested: {what}"));
+        let warnings = inconclusive.into_iter().chain(gaps).chain(others).collect();
         Ok(Played { ending: runner::ending_of(&report), finding, warnings, impact: Some(report.impact) })
     }
 }

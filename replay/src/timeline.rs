@@ -18,7 +18,7 @@ use detcd_sim::report::TraceLine;
 use crate::difference::{self, Side};
 use crate::divergence;
 use crate::moments::StateHistory;
-use crate::origin::{Origin, Played, Simulated, window};
+use crate::origin::{INCONCLUSIVE, Origin, Played, Simulated, window};
 use crate::short_ids::ShortIds;
 use crate::subjects::{Subject, Subjects};
 use crate::trace::text_of;
@@ -245,6 +245,7 @@ impl Timeline {
         let mut said = match (to_ms, &ending, &failure) {
             (Some(ms), None, Some(_)) => format!("up to {ms} ms; before that, {}", origin.said(failure.as_ref())),
             (Some(ms), None, None) => format!("up to {ms} ms"),
+            (None, None, _) if warnings.first().is_some_and(|it| it.starts_with(INCONCLUSIVE)) => INCONCLUSIVE.into(),
             _ => origin.said(ending.as_ref()),
         };
         if left_out > 0 && !scope.is_abridged {

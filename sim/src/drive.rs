@@ -27,6 +27,8 @@ pub struct Drive {
     stalled_until: u64,
     /// If not 0, the next fsync is delayed until this time.
     next_sync_until: u64,
+    /// Whether that holds only for an fsync of the WAL.
+    holds_only_wal: bool,
     /// The number of active faults that keep the disk full.
     pub no_space: u32,
     pub(crate) damages: Damages,
@@ -79,6 +81,7 @@ impl Default for Drive {
             sync_delays: Vec::new(),
             stalled_until: 0,
             next_sync_until: 0,
+            holds_only_wal: false,
             no_space: 0,
             damages: Damages::default(),
             met: Met::default(),
@@ -97,6 +100,7 @@ impl Drive {
         prng: Prng,
     ) -> (Completion, u64) {
         let is_sync = matches!(action, DiskAction::Sync { .. } | DiskAction::SyncDir { .. });
+        let is_wal_sync = matches!(&action, DiskAction::Sync { file } if file.ends_with(".wal"));
         if let DiskAction::Append { bytes, .. } = &action {
             self.met.written_bytes += bytes.len() as u64;
         }
@@ -127,7 +131,7 @@ impl Drive {
         if takes_ns > usually_ns {
             self.met.hits.record(FaultKind::SlowDisk);
         }
-        if is_sync && self.next_sync_until > now {
+        if (is_wal_sync || is_sync && !self.holds_only_wal) && self.next_sync_until > now {
             self.met.hits.record(FaultKind::SyncStall);
             takes_ns += self.next_sync_until - now;
             self.next_sync_until = 0;
@@ -153,7 +157,10 @@ impl Drive {
         match fault.kind {
             FaultKind::SlowDisk => self.slow_down_by(fault),
             FaultKind::DiskStall => self.stall(fault.end),
-            FaultKind::SyncStall => self.hold_next_sync(fault.end),
+            FaultKind::SyncStall => {
+                self.hold_next_sync(fault.end);
+                self.holds_only_wal = strike.variant == Some(Variant::Wal);
+            }
             FaultKind::SyncIgnored => self.disk.ignore_syncs(),
             FaultKind::NoSpace => {
                 self.no_space += 1;

@@ -167,8 +167,8 @@ impl RunReport {
             self.add_deviations(scenario, deviations);
         }
         self.tested = Tested {
-            // Even without a workload, the final probes are calls.
-            has_calls: true,
+            // The final probes do not count.
+            has_calls: self.ops_planned > 0 || scenario.has_calls_beside_workload(),
             expects_faults: scenario.expects_faults(),
             faults_met: self.fault_count(),
             shortfalls: self.shortfalls.clone(),

@@ -37,6 +37,7 @@ variants! {
     BitFlip = "bit-flip",
     LostSectors = "lost-sectors",
     Wal = "wal",
+    AnyFile = "any-file",
     Checkpoint = "checkpoint",
     Watermark = "watermark",
     Across = "across",

@@ -65,6 +65,12 @@ section! {
 }
 
 impl Scenario {
+    /// Returns whether steps, drills, an operator or an overload make calls, even if the workload makes none.
+    pub(crate) fn has_calls_beside_workload(&self) -> bool {
+        let has_own_calls = |it: &ServerSpec| it.operator.is_some() || it.overload.is_some() || it.drills_permille > 0;
+        !self.steps.is_empty() || self.drills || self.server.as_ref().is_some_and(has_own_calls)
+    }
+
     /// Returns the name of the section that selects the server level, if the scenario has one.
     pub fn server_level_section(&self) -> Option<&'static str> {
         self.server.as_ref().map(|_| "server").or(self.program.as_ref().map(|_| "program"))

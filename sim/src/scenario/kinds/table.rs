@@ -7,7 +7,7 @@ use super::Placing::{All, Member, MemberOrAll};
 use super::Strength::{Factor, Micros, Millis, Permille, Unscaled};
 use super::Victim::*;
 use super::variants::{CLOCK_SKEWS, CRASHES, DNS_ERRORS, FULL_DISKS, IO_ERRORS, KEY_CHANGES, MISDIRECTIONS};
-use super::variants::{ONE_WAY_CUTS, POWER_LOSSES, ROTTEN_DATA, ROTTEN_TAILS, WIPES};
+use super::variants::{ONE_WAY_CUTS, POWER_LOSSES, ROTTEN_DATA, ROTTEN_TAILS, SYNC_STALLS, WIPES};
 use super::{Properties, Reach};
 use crate::disk::Damage;
 
@@ -80,8 +80,8 @@ kinds! {
         Disk, Member, Fixed, Factor(2..=10_000), &[], Simulated, "a disk operation takes longer";
     /// No operation on the member's disk completes.
     DiskStall = "disk-stall": Disk, Member, Fixed, Unscaled, &[], Simulated, "a disk operation waits";
-    /// The next fsync on the member's disk completes only when the fault ends. Other operations are not affected.
-    SyncStall = "sync-stall": Disk, Member, Fixed, Unscaled, &[], Simulated, "an fsync waits";
+    /// The next fsync of the member's WAL completes only when the fault ends. Other operations are not affected.
+    SyncStall = "sync-stall": Disk, Member, Fixed, Unscaled, SYNC_STALLS, Simulated, "an fsync waits";
     /// The member's disk is full, so no file can grow. The WAL is allocated a segment at a time, so in a scenario with
     /// this fault `knobs.wal_segment_bytes` is 1024 by default.
     NoSpace = "no-space": Disk, Member, Healable, Unscaled, FULL_DISKS, Simulated, "an allocation fails";

@@ -36,6 +36,10 @@ pub(super) const FULL_DISKS: &[Choice] = &[
     choice(StaysFull, 500, "Space that the member frees is taken, too."),
     choice(Reusable, 500, "The member can reuse the space that it frees."),
 ];
+pub(super) const SYNC_STALLS: &[Choice] = &[
+    choice(Wal, 200, "The next fsync of the WAL stalls."),
+    choice(AnyFile, 800, "The next fsync of any file or directory stalls."),
+];
 pub(super) const IO_ERRORS: &[Choice] = &[
     choice(Cached, 350, "Reads still return the lost data, from the page cache."),
     choice(Reverted, 350, "Reads return the old data."),
