@@ -69,12 +69,15 @@ impl Interpreter {
         now: Nanos,
         stage: &mut dyn Stage,
     ) -> Result<Attempt, String> {
+        // An operator makes such a fault with requests, and the runner ends it when they are answered.
+        let is_operation = spec.kind.is_instant() && spec.kind.is_for_programs();
         if self.tasks[index].machines.is_empty() {
             for place in [&mut spec.place].into_iter().chain(&mut spec.to).chain(&mut spec.via) {
                 *place = self.resolve_names(place);
             }
             let drawn = self.script.faults.iter().find(|it| it.id == Script::fault_id(index)).expect("it was drawn");
-            let fault = Episode { start: now, end: now.saturating_add(drawn.end).min(self.heal_at).max(now), ..*drawn };
+            let end = if is_operation { self.heal_at } else { now.saturating_add(drawn.end).min(self.heal_at) };
+            let fault = Episode { start: now, end: end.max(now), ..*drawn };
             self.old_leader = stage.leader().or(self.old_leader);
             let mut machines = stage.inject(&spec, fault)?;
             if machines.is_empty() {
@@ -89,7 +92,7 @@ impl Interpreter {
         // A `restart` without a `for` is waited for, so that two of them do not overlap.
         let is_awaited = spec.duration_ms.is_some() && !self.script.steps[index].text().contains(" for ");
         Ok(match self.tasks[index].machines.iter().find(|machine| stage.is_running(**machine)) {
-            _ if is_active && is_awaited => Attempt::Blocked("it has not ended".into()),
+            _ if is_active && (is_awaited || is_operation) => Attempt::Blocked("it has not ended".into()),
             Some(machine) if is_active && spec.kind.stops_members() && !self.has_inert_faults => {
                 Attempt::Blocked(format!("{machine} still runs"))
             }

@@ -80,6 +80,13 @@ fn a_step_can_wait_for_the_program_and_fails_the_test_if_its_expectation_does_no
 }
 
 #[test]
+fn the_next_step_waits_for_a_lease_expiry_or_a_leader_change() {
+    let steps = "'lease grant 60', 'lease-expiry', { do = 'lease list', expect = 'count 0' }, \
+        'leader-change', { until = 'new leader', within = '1ms' }";
+    test(steps).run(async |sim| sim.outlast_faults().await);
+}
+
+#[test]
 fn heal_cancels_the_remaining_steps_and_starts_the_members_that_they_have_added() {
     let steps = "{ until = 'member add m4 --learner' }, 'crash m1', 'put ready 1', 'sleep 1s', 'put late 1'";
     test(steps).run(async |sim| {
