@@ -107,6 +107,7 @@ def test_keywords(): pass
 def test_faults_are_injected_on_demand(run):
     run("""
 def test_crash(detcd):
+    detcd.fault("lost-request")
     call("range")
     assert len(detcd.endpoints) == 3 and detcd.seed == 0
     assert detcd.fault("crash", "m2", duration_ms="1m") == ["m2"]
