@@ -60,6 +60,7 @@ func TestABlindRetryFailsWithAReportAndACommandThatRepeatsIt(t *testing.T) {
 func TestFaultsAreInjectedOnDemand(t *testing.T) {
 	Run(t, func(t testing.TB, cluster *Cluster) {
 		cluster.Inject(Fault{Kind: "lost-request"})
+		cluster.Inject(Fault{Kind: "lost-request"})
 		retry(cluster, "range")
 		members := cluster.Inject(Fault{Kind: "crash", Place: "m2", Duration: "1m"})
 		if status := cluster.Status(); !slices.Equal(members, []string{"m2"}) || status.Faults[0].Member != "m2" {

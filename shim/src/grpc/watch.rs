@@ -77,6 +77,7 @@ impl Services {
                 why = sending => why,
                 why = Backlog::release_when_stalled(backlog.clone(), &services.calls) => why,
             };
+            state.interceptor.iter().for_each(|interceptor| interceptor.fail());
             // This fails only if the client has disconnected.
             let _ = end.send(why);
             // The client gets that status only after the response that it is reading.

@@ -38,4 +38,7 @@ pub trait WatchInterceptor: Send + Sync {
 
     /// Waits until the stream must end, and returns its status.
     fn cut(&self) -> BoxFuture<'_, Status>;
+
+    /// Observes that the member ends the stream with an error.
+    fn fail(&self) {}
 }

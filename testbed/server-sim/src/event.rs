@@ -7,10 +7,10 @@ use bytes::Bytes;
 use detcd_core::api::{Request, Status};
 use detcd_core::proto::mvccpb;
 use detcd_core::types::Revision;
-use detcd_core::{NodeStatus, Note, StoreView};
+use detcd_core::{KeyRange, NodeStatus, Note, StoreView};
 use detcd_sim::check::{Finding, ViolationKind};
 use detcd_sim::faults::{Deviation, Episode};
-use detcd_sim::history::{HistoryEvent, Nanos, OpId, WatcherId};
+use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, WatcherId};
 use detcd_sim::impact::{Due, StepResult};
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Variant;
@@ -34,12 +34,10 @@ pub(crate) enum Event {
     FaultHadNoEffect(usize),
     /// The fault phase is over, and has differed from the scenario in these ways.
     Deviated(Vec<Deviation>),
-    /// A member received or answered a call of a user's program. The status is that of an indeterminate outcome.
-    Served(MachineId, HistoryEvent, Option<Status>),
-    /// A fault has ended this watcher of a user's program.
-    WatchBroken(WatcherId),
-    /// The fault with this index has hit this operation of a user's program.
-    Struck(usize, OpId),
+    /// A member received or answered a call of a user's program. The status is that of an error.
+    Served(Route, HistoryEvent, Option<Status>),
+    /// A fault may have reached a user's program.
+    Encountered(Encounter),
     /// A line that a user's program logged, or a description of what happened to it or what the operator does.
     Noted(String),
     /// A service may execute these requests for a client, at most once each and at any later time.
@@ -82,6 +80,72 @@ pub(crate) enum Event {
     Mark(&'static str),
     /// A violation that was detected where it happened, and needs no checker.
     Violation(ViolationKind, &'static str, Finding),
+}
+
+/// The member and the connection by which a call or a watch of a user's program has arrived.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Route {
+    pub machine: MachineId,
+    pub connection: u64,
+}
+
+/// What the testbed knows about a user's program, beyond its calls. A number is the index of a fault.
+#[derive(Debug)]
+pub(crate) enum Encounter {
+    /// The fault was aimed at this call.
+    CallStruck(usize, OpId),
+    /// The member that had this call has died.
+    CallOrphaned(OpId),
+    /// This watch has ended in a way that a healthy cluster does not explain.
+    WatchBroken(WatcherId, WatchEnd),
+    /// The fault has held back the creation of a watch until now. If the client gave up, there is no `watcher`.
+    WatchHeld {
+        index: usize,
+        keys: KeyRange,
+        watcher: Option<WatcherId>,
+        from: Nanos,
+    },
+    /// The fault has compacted the history at this revision.
+    Compacted(usize, Revision),
+    /// The fault is about to end this lease.
+    LeaseChosen(usize, i64),
+    /// The fault has paused or crashed the program that has this client, or else all of it.
+    Halted(usize, Option<ClientId>),
+    Connection(Mishap),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WatchEnd {
+    /// The fault with this index has ended the stream with an error.
+    Cut(usize),
+    /// Its member has ended it with an error, because it is stopping or has no leader.
+    Refused,
+    /// Its member has died.
+    Orphaned,
+    /// The client has left a member that is stopping or has no leader.
+    Abandoned,
+}
+
+/// What has happened to a connection of a user's program, or to an attempt to open one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Mishap {
+    pub kind: MishapKind,
+    pub machine: MachineId,
+    pub client: ClientId,
+    pub connection: Option<u64>,
+    pub opened_at: Nanos,
+    /// The ID of the connection fault that has last hit it.
+    pub trap: Option<u64>,
+    /// Whether packets can pass between the clients and the machine.
+    pub is_routed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MishapKind {
+    Refused,
+    Unanswered,
+    Stalled,
+    Broken,
 }
 
 /// The clusters of a run are numbered in the order of their [`Seen::Founded`].

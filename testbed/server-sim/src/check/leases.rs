@@ -18,7 +18,7 @@ use detcd_sim::history::{ClientId, Nanos};
 use detcd_sim::prng::nth;
 use detcd_sim::scenario::When;
 
-use crate::host::world::SECOND;
+use crate::host::world::{MS, SECOND};
 use crate::operations::{conditions, kvs, operations};
 
 #[derive(Default)]
@@ -31,7 +31,11 @@ pub(super) struct Lease {
     pub clients: BTreeSet<ClientId>,
     pub is_renewed: bool,
     /// When its grant or its last successful keepalive arrived.
-    renewed_at: Nanos,
+    pub renewed_at: Nanos,
+    /// The index of the last fault that has set out to end it.
+    pub aimed_by: Option<usize>,
+    /// The index of the fault that has withheld a keepalive since the last successful one.
+    pub withheld_by: Option<usize>,
     /// Whether the program has asked to revoke it.
     is_released: bool,
     /// Whether a reply has shown that it exists. A program that chooses the ID needs none.
@@ -62,6 +66,15 @@ impl Expired {
     /// Returns how much of its TTL was left.
     pub fn early_by(&self) -> Nanos {
         (self.lease.renewed_at + self.lease.ttl_s as u64 * SECOND).saturating_sub(self.at)
+    }
+
+    /// Returns whether it has ended earlier than the drift of a healthy clock explains.
+    pub fn is_early(&self) -> bool {
+        self.early_by() >= (100 * MS).max(self.lease.ttl_s as u64 * SECOND / 100)
+    }
+
+    pub fn roles(&self) -> Vec<Role> {
+        roles_of(&self.lease, &self.places)
     }
 
     /// Returns the key by which the program knows the lease: that of its lock, or else the first.
@@ -116,7 +129,7 @@ pub(crate) struct Leases {
     /// All lock keys that were ever created, with the names of their locks.
     pub(super) lock_keys: BTreeMap<Bytes, Bytes>,
     pub(super) expired: Vec<Expired>,
-    /// The roles that leases have had, and whether one has expired in that role.
+    /// The roles that leases have had, and whether one has expired in that role after a fault was aimed at it.
     roles: BTreeMap<Role, bool>,
 }
 
@@ -183,6 +196,7 @@ impl Leases {
             Response::LeaseKeepAlive(renewal) => {
                 if let Some(lease) = self.used(renewal.id, client) {
                     lease.renewed_at = at;
+                    lease.withheld_by = None;
                     lease.is_confirmed |= renewal.ttl > 0;
                 }
             }
@@ -232,20 +246,26 @@ impl Leases {
         }
     }
 
-    /// Notes that a member has removed a lease, and returns it if it has expired. Call this before the revision that
-    /// deletes its keys. An abandoned lease tests nothing, so only one that `is_by_fault` counts for its roles.
-    pub(super) fn end(&mut self, at: Nanos, after: Revision, id: i64, is_by_fault: bool) -> Option<&Expired> {
-        let lease = self.live.remove(&id)?;
+    pub(super) fn aim_at(&mut self, id: i64, fault: usize) {
+        self.live.entry(id).and_modify(|lease| lease.aimed_by = Some(fault));
+    }
+
+    pub(super) fn withhold(&mut self, id: i64, fault: usize) {
+        self.live.entry(id).and_modify(|lease| lease.withheld_by = Some(fault));
+    }
+
+    /// Notes that a member has removed a lease. Call this before the revision that deletes its keys.
+    pub(super) fn end(&mut self, at: Nanos, after: Revision, id: i64) {
+        let Some(lease) = self.live.remove(&id) else { return };
+        let is_by_fault = lease.aimed_by.or(lease.withheld_by).is_some();
         let places = self.places(&lease);
         let is_used = lease.is_used();
         for role in roles_of(&lease, &places).into_iter().filter(|_| is_used) {
             *self.roles.entry(role).or_default() |= is_by_fault && !lease.is_released;
         }
-        if lease.is_released || !is_used {
-            return None;
+        if is_used && !lease.is_released {
+            self.expired.push(Expired { id, lease, at, after, places });
         }
-        self.expired.push(Expired { id, lease, at, after, places });
-        self.expired.last()
     }
 }
 
@@ -269,16 +289,10 @@ impl Leases {
         if is_used { roles_of(lease, &self.places(lease)) } else { Vec::new() }
     }
 
-    /// Returns all roles that leases have had, and whether one has expired in that role.
-    pub(super) fn roles(&self) -> BTreeMap<Role, bool> {
+    /// Returns all roles that leases have had.
+    pub(super) fn roles(&self) -> BTreeSet<Role> {
         let current = self.live.values().flat_map(|lease| self.current_roles(lease));
-        current.map(|role| (role, false)).chain(self.roles.clone()).collect()
-    }
-
-    /// Returns whether a connection has used the lease of an existing lock key.
-    pub(super) fn has_lock_key(&self, client: ClientId) -> bool {
-        let is_own = |lease: &&Lease| !lease.is_released && lease.clients.contains(&client);
-        self.live.values().filter(is_own).any(|lease| !self.places(lease).is_empty())
+        current.chain(self.roles.keys().cloned()).collect()
     }
 
     /// Draws a lease in the state `when`, and returns its ID and its TTL in seconds. It prefers one with keys, then
@@ -300,10 +314,6 @@ impl Leases {
         roles.any(|role| role.when() == When::Lease && self.roles.get(&role) != Some(&true))
     }
 
-    pub(super) fn is_renewed(&self, id: i64) -> bool {
-        self.live.get(&id).is_some_and(|lease| lease.is_renewed)
-    }
-
     /// Returns whether a lease exists, and is in the state `when`.
     pub fn is_in(&self, id: i64, when: When) -> bool {
         self.live.get(&id).is_some_and(|lease| self.current_roles(lease).iter().any(|role| role.when() == when))
@@ -312,6 +322,6 @@ impl Leases {
     /// Returns whether a lease has expired in the state `when`.
     pub fn has_expired_in(&self, id: i64, when: When) -> bool {
         let expired = self.expired.iter().rfind(|it| it.id == id);
-        expired.is_some_and(|it| roles_of(&it.lease, &it.places).iter().any(|role| role.when() == when))
+        expired.is_some_and(|it| it.roles().iter().any(|role| role.when() == when))
     }
 }

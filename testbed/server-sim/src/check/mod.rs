@@ -50,7 +50,7 @@ use crate::host::tap::FaultKey;
 use crate::host::world::{MS, World};
 
 pub(crate) use self::encounters::{Account, Coverage, Encounters};
-pub(crate) use self::mistakes::WARNINGS;
+pub(crate) use self::mistakes::{FORMER_WARNINGS, WARNINGS};
 pub(crate) use self::names::seconds;
 pub(crate) use self::store::{apply_events, restored_view};
 
@@ -92,6 +92,8 @@ pub(crate) struct Checkers<'a> {
     faults: BTreeMap<FaultKey, (usize, &'static str)>,
     /// The numbers of the strikes that had no effect.
     idle_faults: Vec<usize>,
+    /// The kinds of the faults that a user's program has met, once it has ended. No others count then.
+    met_by_program: Option<Vec<&'static str>>,
     marks: BTreeMap<&'static str, u64>,
 }
 
@@ -153,6 +155,7 @@ impl<'a> Checkers<'a> {
             message_bytes: 0,
             faults: BTreeMap::new(),
             idle_faults: Vec::new(),
+            met_by_program: None,
             marks: BTreeMap::new(),
         }
     }
@@ -167,10 +170,11 @@ impl<'a> Checkers<'a> {
     }
 
     /// Returns the warnings about the user's program, and what it has met.
-    pub fn findings(&self, world: &World) -> (Vec<String>, Account) {
+    pub fn findings(&mut self, world: &World) -> (Vec<String>, Account) {
         let mut account = self.encounters().borrow().account();
         account.coverage.add_calls(world);
         account.steps = self.encounters().borrow().steps(world, &mut account.coverage);
+        self.met_by_program = Some(account.faults[..account.faults_met].iter().map(|it| it.kind.name()).collect());
         (self.warnings.clone(), account)
     }
 
@@ -188,7 +192,7 @@ impl<'a> Checkers<'a> {
         if self.has_failed() {
             return;
         }
-        self.program.iter().for_each(|(_, encounters)| encounters.borrow_mut().now = now);
+        self.follow_program(|encounters| encounters.now = now);
         if let Err(violation) = self.check(now, event).and_then(|()| self.warn(now)) {
             self.begin(now, tag::INVOKE, None);
             self.record.say(|| format!("VIOLATION: {}", violation.detail));
@@ -197,8 +201,15 @@ impl<'a> Checkers<'a> {
         self.record.end(now);
     }
 
+    /// Updates the record of the user's program, if there is one.
+    fn follow_program(&self, update: impl FnOnce(&mut Encounters)) {
+        if let Some((_, encounters)) = &self.program {
+            update(&mut encounters.borrow_mut());
+        }
+    }
+
     fn warn(&mut self, now: Nanos) -> Result<(), Violation> {
-        for warning in self.program.as_mut().map(|(mistakes, _)| mistakes.take_found(now)).unwrap_or_default() {
+        for warning in self.program.as_mut().map(|(mistakes, _)| mistakes.take_found()).unwrap_or_default() {
             // Leave out the pending log lines, so that the event's text starts with `WARNING`.
             self.record.begin(now, tag::PROGRAM, None);
             self.record.say(|| format!("{WARNING}{warning}"));
@@ -229,16 +240,18 @@ impl<'a> Checkers<'a> {
             Event::StepEnded(result) => self.record.step(now, result),
             Event::FaultHadNoEffect(number) => self.idle_faults.push(number),
             Event::Deviated(deviations) => self.deviations = deviations,
-            Event::Served(machine, event, status) => {
+            Event::Served(route, event, status) => {
+                let machine = route.machine;
+                self.follow_program(|encounters| encounters.served.source = Some((route, status)));
+                let is_indeterminate = matches!(event, HistoryEvent::Return { outcome: Outcome::Unknown, .. });
                 self.client_event(now, event)?;
                 self.record.number(machine.word());
-                self.record.say(|| status.map_or(format!("at {machine}"), |it| format!("{machine}: {}", it.message())));
+                self.record.say(|| match status {
+                    Some(status) if is_indeterminate => format!("{machine}: {}", status.message()),
+                    _ => format!("at {machine}"),
+                });
             }
-            Event::WatchBroken(watcher) => self.program.iter_mut().for_each(|(mistakes, encounters)| {
-                encounters.borrow_mut().break_watch(now, watcher);
-                mistakes.break_watch(now, watcher, &encounters.borrow().served);
-            }),
-            Event::Struck(index, op) => self.program.iter_mut().for_each(|(_, it)| it.borrow_mut().strike(index, op)),
+            Event::Encountered(encounter) => self.follow_program(|encounters| encounters.encounter(encounter)),
             Event::Noted(text) => {
                 self.record.begin(now, tag::PROGRAM, None);
                 self.record.bytes(text.as_bytes());
@@ -262,11 +275,13 @@ impl<'a> Checkers<'a> {
                 self.begin(now, tag::START, Some(machine));
                 self.record.say(|| format!("starts: detcd {}", arguments.join(" ")));
                 self.members[machine].started_at = now;
+                self.follow_program(|encounters| encounters.set_status(machine, None));
             }
             Event::Ended(machine, cause) => {
                 self.begin(now, tag::FAULT_START, Some(machine));
                 self.record.say(|| cause);
                 self.record.died(machine);
+                self.follow_program(|encounters| encounters.set_status(machine, None));
                 self.append(now, What::Died(self.members[machine].alias))?;
             }
             Event::Logged(machine, line) => self.logged.push(format!("{machine} logs: {line}")),
@@ -287,9 +302,7 @@ impl<'a> Checkers<'a> {
             }
             Event::HistoryEnded => {
                 self.final_leader_changes = Some(self.leader_changes);
-                self.program
-                    .iter_mut()
-                    .for_each(|(mistakes, encounters)| mistakes.end(now, &encounters.borrow().served));
+                self.program.iter_mut().for_each(|(mistakes, encounters)| mistakes.end(&encounters.borrow().served));
                 self.history.take().map_or(Ok(()), |mut history| history.end())?
             }
             Event::Mark(mark) => *self.marks.entry(mark).or_default() += 1,
@@ -318,10 +331,7 @@ impl<'a> Checkers<'a> {
         self.begin(now, tag::FAULT_START, key.1);
         let next = (self.faults.len(), kind.name());
         let (index, _) = *self.faults.entry(key).or_insert(next);
-        if let Some((mistakes, encounters)) = &mut self.program {
-            mistakes.fault(now, kind, is_active);
-            encounters.borrow_mut().fault(now, key.0, *fault, key.1, is_active);
-        }
+        self.follow_program(|encounters| encounters.fault(key, *fault, is_active, cut.clone()));
         self.promises.iter_mut().filter(|_| kind != FaultKind::Delay).for_each(|it| it.note_fault(now));
         self.record.number(id);
         // The author of a program has no use for a fault's number.
@@ -358,15 +368,14 @@ impl<'a> Checkers<'a> {
             member.id = status.member;
         }
         let names = Members::in_order(self.members.iter().map(|member| member.id));
+        self.follow_program(|encounters| encounters.set_status(machine, Some(*status)));
         self.record.status(status);
         self.record.notes(notes, &names);
         self.record.store(view);
         for note in notes {
             match note {
                 Note::Mark(mark) => *self.marks.entry(mark).or_default() += 1,
-                Note::LeaseGone { lease, .. } => {
-                    self.program.iter_mut().for_each(|(_, it)| it.borrow_mut().end_lease(now, lease.0))
-                }
+                Note::LeaseGone { lease, .. } => self.follow_program(|encounters| encounters.end_lease(lease.0)),
                 _ => {}
             }
         }
@@ -442,7 +451,7 @@ impl<'a> Checkers<'a> {
         {
             if let Some((mistakes, encounters)) = &mut self.program {
                 encounters.borrow_mut().observe(at, event);
-                mistakes.observe(at, event, &encounters.borrow().served);
+                mistakes.observe(at, event, &encounters.borrow());
             }
             self.record.history(at, event);
         }
@@ -452,7 +461,8 @@ impl<'a> Checkers<'a> {
     pub fn report(self, scenario: &Scenario, seed: u64, world: &World) -> RunReport {
         let mut faults = BTreeMap::new();
         let met = self.faults.into_iter().filter(|((number, _), _)| !self.idle_faults.contains(number));
-        met.for_each(|(_, (_, kind))| *faults.entry(kind).or_default() += 1);
+        let kinds = self.met_by_program.unwrap_or_else(|| met.map(|(_, (_, kind))| kind).collect());
+        kinds.into_iter().for_each(|kind| *faults.entry(kind).or_default() += 1);
         let throttle = world.amendments().throttle.clone();
         let is_assigned = |op: &PlannedOp| (self.is_assigned)(op) && throttle.admits(op);
         let report = RunReport {

@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use detcd_core::KeyRange;
-use detcd_core::api::{Request, Response};
+use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb::WatchResponse;
 use detcd_core::proto::mvccpb::{Event, KeyValue};
 use detcd_core::types::Revision;
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 
 use super::leases::{Expired, Leases, Place};
-use crate::operations::{conditions, kvs, written_revision};
+use crate::event::Route;
+use crate::operations::{conditions, key_ranges, kvs, written_revision};
 
 /// How many calls are kept. `serve` may run for days.
 const CALLS_MAX: usize = 100_000;
@@ -28,17 +29,31 @@ pub(super) struct Call {
     pub op: OpId,
     pub at: Nanos,
     pub client: ClientId,
+    pub route: Route,
     pub request: Request,
     /// The newest revision when the request arrived.
     pub after: Revision,
     /// A read keeps only its header, because it may be large.
     pub end: Option<(Nanos, Outcome)>,
+    /// The error with which its member has answered.
+    pub status: Option<Status>,
+    /// Whether its member has died before it answered.
+    pub has_lost_member: bool,
     /// The index of the fault that was aimed at it.
     pub struck_by: Option<usize>,
 }
 
+/// A successful read of the keys as of a revision, also by a comparison.
+pub(super) struct Read {
+    pub at: Nanos,
+    pub keys: KeyRange,
+    pub revision: Revision,
+}
+
 pub(super) struct Watch {
     pub at: Nanos,
+    pub client: ClientId,
+    pub route: Route,
     pub keys: KeyRange,
     /// Each has the same number as the event type that it excludes.
     pub filters: Vec<i32>,
@@ -51,9 +66,18 @@ pub(super) struct Watch {
     /// The revision up to which the program had read these keys before.
     known: Revision,
     pub is_created: bool,
-    pub ended_at: Option<Nanos>,
+    /// When it ended, and the newest revision then.
+    pub ended: Option<(Nanos, Revision)>,
     /// When a fault or a compaction ended it, and in the latter case the compacted revision.
     pub broken: Option<(Nanos, Option<Revision>)>,
+    /// The index of the fault that was aimed at it.
+    pub cut_by: Option<usize>,
+    /// Whether its member has ended it with an error.
+    pub is_refused: bool,
+    /// Whether its member has died.
+    pub has_lost_member: bool,
+    /// For each response that may have been late, when it was due and when it was sent.
+    pub lags: Vec<(Nanos, Nanos)>,
 }
 
 #[derive(Default)]
@@ -62,6 +86,8 @@ pub(super) struct Served {
     pub watches: BTreeMap<WatcherId, Watch>,
     pub leases: Leases,
     pub revisions: Revisions,
+    /// Where the next event of a call or a watch takes place, and the status if it is an error.
+    pub source: Option<(Route, Option<Status>)>,
     /// By the key and the range end of each read, the revision of the latest.
     read_at: BTreeMap<(Bytes, Bytes), Revision>,
 }
@@ -75,6 +101,16 @@ impl Call {
     pub fn written(&self) -> Option<Revision> {
         written_revision(self.response()?)
     }
+
+    pub fn reads(&self) -> impl Iterator<Item = Read> {
+        let revision = match &self.request {
+            Request::Range(range) if range.revision > 0 => self.response().and(Some(range.revision)),
+            _ => self.response().and_then(|response| response.header()).map(|header| header.revision),
+        };
+        let ranges = key_ranges(&self.request).into_iter().filter(|(_, is_write)| !is_write).map(|(keys, _)| keys);
+        let compared = conditions(&self.request).iter().map(|it| KeyRange::new(&it.key, &it.range_end));
+        ranges.chain(compared).filter_map(move |keys| Some(Read { at: self.at, keys, revision: revision? }))
+    }
 }
 
 impl Served {
@@ -84,6 +120,7 @@ impl Served {
 
     pub fn observe(&mut self, now: Nanos, event: &HistoryEvent) {
         let after = self.revision();
+        let source = || self.source.expect("a member has reported the event");
         match event {
             HistoryEvent::Revision { revision, events } => {
                 self.leases.apply(events);
@@ -94,8 +131,19 @@ impl Served {
                     self.calls.pop_first();
                 }
                 self.leases.invoke(now, client, request);
-                let request = request.clone();
-                self.calls.insert(op, Call { op, at: now, client, request, after, end: None, struck_by: None });
+                let call = Call {
+                    op,
+                    at: now,
+                    client,
+                    route: source().0,
+                    request: request.clone(),
+                    after,
+                    end: None,
+                    status: None,
+                    has_lost_member: false,
+                    struck_by: None,
+                };
+                self.calls.insert(op, call);
             }
             HistoryEvent::Return { op, outcome } => {
                 let mut outcome = outcome.clone();
@@ -112,8 +160,9 @@ impl Served {
                     self.read_at.insert((range.key.clone(), range.range_end.clone()), revision);
                 }
                 call.end = Some((now, outcome));
+                call.status = source().1;
             }
-            HistoryEvent::WatchOpen { watcher, request, .. } => {
+            HistoryEvent::WatchOpen { watcher, client, request } => {
                 let keys = KeyRange::new(&request.key, &request.range_end);
                 let filters = request.filters.clone();
                 let from = request.start_revision;
@@ -122,6 +171,8 @@ impl Served {
                 let known = read.unwrap_or(0);
                 let watch = Watch {
                     at: now,
+                    client: *client,
+                    route: source().0,
                     keys,
                     filters,
                     from,
@@ -129,8 +180,12 @@ impl Served {
                     next: first,
                     known,
                     is_created: false,
-                    ended_at: None,
+                    ended: None,
                     broken: None,
+                    cut_by: None,
+                    is_refused: false,
+                    has_lost_member: false,
+                    lags: Vec::new(),
                 };
                 self.watches.insert(*watcher, watch);
             }
@@ -138,7 +193,7 @@ impl Served {
                 self.watches.entry(*watcher).and_modify(|watch| watch.receive(now, response));
             }
             HistoryEvent::WatchEnd { watcher } => {
-                self.watches.entry(*watcher).and_modify(|watch| watch.ended_at = Some(now));
+                self.watches.entry(*watcher).and_modify(|watch| watch.ended = Some((now, after)));
             }
             HistoryEvent::Compaction { .. } => {}
         }
@@ -185,7 +240,41 @@ impl Served {
 
     /// Returns the changes before the revision `until` that a watch wants and has not received, with their times.
     pub fn missed<'a>(&'a self, watch: &'a Watch, until: Revision) -> impl Iterator<Item = (Nanos, &'a KeyValue)> {
-        let from = watch.next.max(watch.known + 1);
+        self.wanted(watch, watch.next.max(watch.known + 1), until)
+    }
+
+    pub fn has_changed_since_end(&self, watch: &Watch) -> bool {
+        watch.ended.is_some_and(|(_, last)| self.wanted(watch, last + 1, Revision::MAX).next().is_some())
+    }
+
+    /// Returns the changes that fell between a read of a watch's keys and that watch, which had no start revision.
+    pub fn skipped_since_list<'a>(&'a self, watch: &'a Watch) -> impl Iterator<Item = (Nanos, &'a KeyValue)> {
+        self.wanted(watch, watch.known + 1, if watch.follows_list() { watch.first } else { 0 })
+    }
+
+    /// Returns whether a watch has received a change of `key` at `revision` or later.
+    pub fn has_delivered(&self, watch: &Watch, key: &Bytes, revision: Revision) -> bool {
+        watch.keys.contains(key)
+            && self.wanted(watch, watch.first.max(revision), watch.next).any(|(_, kv)| kv.key == key)
+    }
+
+    /// Returns the later watches that ask for the same events as this one.
+    pub fn successors(&self, id: WatcherId) -> impl Iterator<Item = &Watch> {
+        let watch = &self.watches[&id];
+        self.watches.range(id..).skip(1).map(|(_, it)| it).filter(|it| it.is_like(watch))
+    }
+
+    /// Returns all successful reads, in the order of their arrival.
+    pub fn reads(&self) -> Vec<Read> {
+        self.calls.values().flat_map(Call::reads).collect()
+    }
+
+    fn wanted<'a>(
+        &'a self,
+        watch: &'a Watch,
+        from: Revision,
+        until: Revision,
+    ) -> impl Iterator<Item = (Nanos, &'a KeyValue)> {
         self.revisions.range(from..until.max(from)).flat_map(|(_, (at, events))| {
             let wanted = events.iter().filter(|event| !watch.filters.contains(&event.r#type));
             wanted.flat_map(|event| &event.kv).filter(|kv| watch.keys.contains(&kv.key)).map(|kv| (*at, kv))
@@ -197,6 +286,16 @@ impl Watch {
     /// Returns whether this stands for a stream of `Election.Observe`.
     pub fn is_observer(&self) -> bool {
         self.filters.len() == 2 && !self.is_created
+    }
+
+    /// Returns whether it began at the newest revision, after the program had read its keys.
+    pub fn follows_list(&self) -> bool {
+        self.from == 0 && self.known > 0 && self.is_created
+    }
+
+    /// Returns the compacted revision, if that has cancelled it.
+    pub fn compacted(&self) -> Option<Revision> {
+        self.broken?.1
     }
 
     /// Returns whether `other` asks for the same events.

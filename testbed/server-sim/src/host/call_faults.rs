@@ -5,8 +5,9 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use detcd_core::api::Request;
+use detcd_core::proto::etcdserverpb::WatchCreateRequest;
 use detcd_sim::scenario::FaultKind::{self, LeaseExpiry, LostReply, LostRequest, StaleMember, WatchCompact, WatchCut};
-use detcd_sim::sorted::SortedMap;
+use detcd_sim::sorted::{SortedMap, SortedSet};
 
 use crate::operations::key_ranges;
 
@@ -23,6 +24,8 @@ pub(crate) struct CallName {
 }
 
 const BEGIN: &str = "begin+";
+/// The name of the RPC that creates a watch.
+const WATCH: &str = "watch";
 
 /// A fault for one call, written as `lost-reply@put:3`. If it does not fit that call, it takes the next of the same RPC
 /// that it fits.
@@ -44,7 +47,8 @@ impl FromStr for CallFault {
     fn from_str(text: &str) -> Result<CallFault, String> {
         let parsed = text.split_once('@').and_then(|(kind, call)| {
             let (rpc, number) = call.trim_start_matches(BEGIN).split_once(':')?;
-            let (rpc, number) = (Request::decode(rpc, Bytes::new())?.name(), number.parse().ok().filter(|it| *it > 0)?);
+            let rpc = if rpc == WATCH { WATCH } else { Request::decode(rpc, Bytes::new())?.name() };
+            let number = number.parse().ok().filter(|it| *it > 0)?;
             let call = CallName { begins: call.matches(BEGIN).count(), rpc, number };
             Some(CallFault { kind: KINDS.into_iter().find(|it| it.name() == kind)?, call })
         });
@@ -70,6 +74,8 @@ pub(crate) struct CallFaults {
     sorts: SortedMap<(usize, FaultKind, String), bool>,
     begins: usize,
     counts: SortedMap<&'static str, u32>,
+    /// The key and the range end of each read, while faults are tied to calls.
+    listed: SortedSet<(Bytes, Bytes)>,
 }
 
 impl CallFaults {
@@ -96,24 +102,49 @@ impl CallFaults {
         self.begins > 0
     }
 
+    pub fn is_healed(&self) -> bool {
+        self.is_healed
+    }
+
     pub fn heal(&mut self) {
         self.is_healed = true;
     }
 
     pub fn name(&mut self, request: &Request) -> CallName {
-        let count = self.counts.entry(request.name()).or_default();
+        if let Request::Range(range) = request
+            && (self.fitting.is_some() || !self.armed.is_empty())
+        {
+            self.listed.insert((range.key.clone(), range.range_end.clone()));
+        }
+        self.count(request.name())
+    }
+
+    fn count(&mut self, rpc: &'static str) -> CallName {
+        let count = self.counts.entry(rpc).or_default();
         *count += 1;
-        CallName { begins: self.begins, rpc: request.name(), number: *count }
+        CallName { begins: self.begins, rpc, number: *count }
+    }
+
+    /// Counts a new watch, and returns whether a fault holds it back. That fits one that begins at the newest revision
+    /// after a read of its keys, because it misses a change between the two.
+    pub fn holds_back(&mut self, watch: &WatchCreateRequest) -> bool {
+        let call = self.count(WATCH);
+        let fits = watch.start_revision == 0 && self.listed.contains(&(watch.key.clone(), watch.range_end.clone()));
+        fits && self.offer(WatchCut, call, watch.key.clone())
     }
 
     /// Notes that a fault of this kind fits `call`, and returns whether it strikes.
     pub fn strikes(&mut self, kind: FaultKind, call: CallName, request: &Request) -> bool {
+        let key = key_ranges(request).first().map(|(keys, _)| keys.start().clone());
+        self.offer(kind, call, key.unwrap_or_default())
+    }
+
+    fn offer(&mut self, kind: FaultKind, call: CallName, key: Bytes) -> bool {
         if self.is_healed {
             return false;
         }
         if let Some(fitting) = self.fitting.as_mut().filter(|_| call.begins == self.begins) {
-            let key = key_ranges(request).first().map(|(keys, _)| keys.start().clone());
-            fitting.push((CallFault { kind, call }, key.unwrap_or_default()));
+            fitting.push((CallFault { kind, call }, key));
         }
         let is_due = |it: &CallFault| {
             (it.kind, it.call.begins, it.call.rpc) == (kind, call.begins, call.rpc) && it.call.number <= call.number

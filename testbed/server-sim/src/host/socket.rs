@@ -121,7 +121,7 @@ pub(crate) struct TcpStream {
     id: EndId,
 }
 
-fn dialler_port(connection: u64) -> u16 {
+pub(crate) fn dialler_port(connection: u64) -> u16 {
     32_768 + (connection % 28_000) as u16
 }
 

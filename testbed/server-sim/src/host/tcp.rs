@@ -81,6 +81,8 @@ pub(crate) struct Connection {
     pub has_vanished: bool,
     /// The kind of a fault that has just struck it.
     broken_by: Option<FaultKind>,
+    /// The ID of the last fault that has struck it.
+    pub sprung_trap: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,6 +165,15 @@ impl End {
     /// Returns whether all that it has written has arrived before `now`, and all that has arrived has been read.
     pub fn is_idle(&self, now: Nanos) -> bool {
         self.unacknowledged_bytes == 0 && self.received.is_empty() && self.heard_at < now
+    }
+
+    pub fn has_unread(&self) -> bool {
+        !self.received.is_empty()
+    }
+
+    /// Returns whether data that it has written was dropped, and has not arrived since.
+    pub fn is_retransmitting(&self) -> bool {
+        self.retries > 0 && self.unacknowledged_bytes > 0
     }
 
     /// Returns whether a process still has the socket.
@@ -271,7 +282,7 @@ impl Tcp {
         backlog.acceptor.take().into_iter().for_each(Waker::wake);
         let end = |site, timeout| End::new(site, self.address_of(site), timeout, now);
         let ends = [end(from, timeout), end(Some(to), RETRIES_TIMEOUT)];
-        let mut connection = Connection { ends, port, has_vanished: false, broken_by: None };
+        let mut connection = Connection { ends, port, has_vanished: false, broken_by: None, sprung_trap: None };
         self.traps.iter().for_each(|(machine, fault)| connection.arm(self.last_number, *machine, fault));
         self.connections.insert(self.last_number, connection);
         for machine in from.into_iter().chain([to]) {
@@ -469,6 +480,11 @@ impl Connection {
             }
             let payload = sender.unacknowledged.pop_front().expect("it was there above").payload;
             (sender.retries, sender.heard_at, receiver.heard_at) = (0, now, now);
+            if let Payload::Trap(fault) = &payload
+                && now <= fault.end
+            {
+                self.sprung_trap = Some(fault.id);
+            }
             match (payload, receiver.state) {
                 (Payload::Reset, _) => receiver.abort(ErrorKind::ConnectionReset),
                 (Payload::Data(bytes), EndState::Open) => {

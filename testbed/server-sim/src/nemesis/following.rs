@@ -11,6 +11,7 @@ use detcd_sim::scenario::{FaultKind, When};
 use super::strike::StrikeTask;
 use super::{Nemesis, is_demanded};
 use crate::check::Encounters;
+use crate::event::{Encounter, Event};
 use crate::host::executor::spawn;
 use crate::host::world::{MS, SECOND, sleep};
 
@@ -24,6 +25,8 @@ pub(super) const ATTEMPTS: u64 = 4;
 pub(super) const TARGET_WITHIN: Nanos = 10 * SECOND;
 /// How long a `lease-expiry` waits for other faults to end, because they may mask its consequences.
 const CALM_WITHIN: Nanos = 3 * SECOND;
+/// How much longer than planned a fault keeps watches cut while none of their keys changes.
+const CHANGE_WITHIN: Nanos = 3 * SECOND;
 
 #[derive(Default)]
 pub(crate) struct Followed {
@@ -51,6 +54,11 @@ impl Nemesis {
         // A real TTL may run out after the phase.
         let is_over = self.schedule().active().all(|strike| is_demanded(&strike.fault));
         self.heal_at().filter(|_| is_over).map_or(0, |at| until.saturating_sub(at.max(self.expired_at.get())))
+    }
+
+    /// Tells the record of the program which strikes have had their effect on the members.
+    pub fn confirm_effects(&self) {
+        self.program.encounters.borrow_mut().confirm(|number| self.schedule().is_met(number, &**self.world()));
     }
 
     /// Returns by how much the fault phase is later than planned, once it has begun.
@@ -105,6 +113,15 @@ impl StrikeTask {
         self.world().plan.templates[fault.template()].when
     }
 
+    /// Waits until a key of the watches that the fault has cut has changed. Without that, they have nothing to miss.
+    pub(super) async fn hold_idle_watches(&self) {
+        let nemesis = &self.nemesis;
+        let world = self.world();
+        let deadline = (world.now() + CHANGE_WITHIN).min(nemesis.heal_at().unwrap_or(0));
+        let are_idle = || nemesis.program.encounters.borrow().has_cut_idle_watches(self.strike.number);
+        world.wait_until(deadline, || nemesis.is_healed() || !are_idle()).await;
+    }
+
     /// Ends one lease while it is in the state `when`. For [`When::Lease`], it ends one of each purpose.
     ///
     /// A short TTL runs out while keepalives are withheld, so that the holder's own clock agrees. A lease is revoked
@@ -124,6 +141,7 @@ impl StrikeTask {
             let chosen = encounters.borrow().leases().choose(when, nth(self.strike.fault.draw, attempt));
             let is_in_phase = Some(world.now()) < nemesis.heal_at();
             let Some((id, ttl_s)) = chosen.filter(|_| has_target && is_in_phase) else { return };
+            world.emit(Event::Encountered(Encounter::LeaseChosen(key.0, id)));
             if *has_real_ttl || ttl_s <= REAL_TTL_S_MAX && !is_brief {
                 let began = world.now();
                 world.tap.withhold(key, id);

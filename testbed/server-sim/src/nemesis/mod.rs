@@ -30,7 +30,7 @@ use crate::host::world::{MS, Machine, SECOND, World, sleep, within};
 
 /// The IDs of the steps' faults start here, above those of the first template and below those of the second. Those of
 /// faults on demand follow them.
-const FIRST_DEMANDED: u64 = 1_000_000_000;
+pub(crate) const FIRST_DEMANDED: u64 = 1_000_000_000;
 
 pub(crate) struct Nemesis {
     operator: Rc<Clients>,

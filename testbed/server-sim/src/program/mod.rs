@@ -1,27 +1,24 @@
 //! What `serve` and Rust tests share: a cluster whose only client is a user's program.
 
+mod connections;
 pub(crate) mod demand;
 pub(crate) mod scenario;
+pub(crate) mod tested;
 pub(crate) mod users;
 
-use std::io;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use detcd_sim::Scenario;
 use detcd_sim::check::ViolationKind;
-use detcd_sim::history::ClientId;
-use detcd_sim::machine::MachineId;
 use detcd_sim::steps::Interpreter;
 
+pub(crate) use self::connections::{ProgramStream, connect};
 use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::host::executor::spawn;
-use crate::host::socket::{self, TcpStream};
-use crate::host::tcp::{CLIENT_PORT, RETRIES_TIMEOUT};
-use crate::host::world::{MS, SECOND, World, within};
+use crate::host::world::{MS, World, within};
 use crate::nemesis::{Followed, Nemesis};
 use crate::steps::run_beside_program;
 
@@ -41,6 +38,7 @@ pub(crate) async fn warm_up(
 ) -> Rc<Nemesis> {
     let operator = Clients::new(&Cluster::start(world));
     let nemesis = Nemesis::on_hold(&operator, program);
+    spawn(connections::report_stalls(Arc::clone(world)));
     if has_startup_faults {
         nemesis.begin(0);
     }
@@ -55,21 +53,6 @@ pub(crate) async fn warm_up(
         spawn(run_beside_program(steps, operator, Rc::clone(&nemesis)));
     }
     nemesis
-}
-
-/// Connects a client of the program to a member.
-pub(crate) async fn connect(
-    world: &Arc<World>,
-    machine: MachineId,
-    client: ClientId,
-    keepalive: Option<Duration>,
-) -> io::Result<TcpStream> {
-    let address = SocketAddr::new(world.lock().tcp.address_of(Some(machine)), CLIENT_PORT);
-    let stream = socket::connect(Arc::clone(world), None, address, RETRIES_TIMEOUT).await?;
-    world.tap.lock().clients.insert(stream.dialler_port(), client);
-    // Linux takes whole seconds in this range.
-    keepalive.iter().for_each(|idle| stream.keep_alive(idle.as_secs().clamp(1, 32_767) * SECOND));
-    Ok(stream)
 }
 
 /// Describes the mistakes of a run for its report, if there were any.

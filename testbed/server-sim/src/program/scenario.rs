@@ -37,3 +37,8 @@ pub(crate) fn adapt(
     let text = toml::to_string(&adapted).map_err(|error| UsageError(format!("{}: {error}", adapted.name)))?;
     Ok((catalogue::parse(&adapted.name, &text)?, left_out))
 }
+
+/// Returns whether the user's scenario has faults or disruptive steps with this seed, even if they are left out.
+pub(crate) fn declares_faults(scenario: &Scenario, seed: u64) -> bool {
+    scenario.settled(seed).faults.is_some_and(|faults| !faults.is_empty()) || scenario.has_disruptive_steps()
+}

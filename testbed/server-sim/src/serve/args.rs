@@ -14,7 +14,7 @@ use detcd_sim::scenario::levels::Level;
 use http::Uri;
 
 use super::selection::Selection;
-use crate::check::WARNINGS;
+use crate::check::{FORMER_WARNINGS, WARNINGS};
 use crate::host::call_faults;
 use crate::program::DEFAULT_SCENARIO;
 use crate::settings::User;
@@ -74,11 +74,11 @@ pub(super) struct ServeArgs {
     /// Do not rerun a failing command
     #[arg(long, conflicts_with = "shrink_for")]
     pub no_shrink: bool,
-    /// Fail on a warning, such as a repeated write. Implies --deny-inconclusive
+    /// Fail on a warning, such as a watch gap. Implies --deny-inconclusive
     #[arg(long)]
     pub deny_warnings: bool,
     /// Turn off this warning
-    #[arg(long, value_name = "WARNING", value_parser = WARNINGS, value_delimiter = ',', ignore_case = true)]
+    #[arg(long, value_name = "WARNING", value_parser = warnings(), value_delimiter = ',', ignore_case = true)]
     pub allow: Vec<String>,
     /// Exit with 4 if every run is inconclusive, for example because the program met none of the planned faults
     #[arg(long, requires = "command")]
@@ -219,6 +219,11 @@ pub(super) struct FaultArgs {
     /// URL of the control API (default: the environment variable DETCD_CONTROL)
     #[arg(long, value_name = "URL")]
     pub control: Option<String>,
+}
+
+fn warnings() -> PossibleValuesParser {
+    let former = FORMER_WARNINGS.map(|name| PossibleValue::new(name).hide(true));
+    PossibleValuesParser::new(WARNINGS.map(PossibleValue::new).into_iter().chain(former))
 }
 
 fn kinds() -> PossibleValuesParser {

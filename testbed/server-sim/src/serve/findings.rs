@@ -93,7 +93,7 @@ impl<'a> Findings<'a> {
         notes.extend(run.warnings.iter().take(WARNINGS_MAX).map(|warning| format!("warning: {warning}")));
         let more = run.warnings.len().saturating_sub(WARNINGS_MAX);
         notes.extend((more > 0).then(|| format!("warning: and {more} more")));
-        notes.extend(run.unready.iter().map(|why| format!("the program was never ready for faults: {why}")));
+        notes.extend(run.unready.clone());
         notes.extend(run.outlasted_faults());
         let has_planned_expiry = |it: &FaultName| matches!(it, FaultName::Planned { kind: FaultKind::LeaseExpiry, .. });
         if run.account.has_early_expiry && !run.trial.args.real_ttl && run.started.iter().any(has_planned_expiry) {

@@ -34,7 +34,7 @@ use self::run::{Run, Trial};
 use self::selection::{FaultName, Selection};
 use self::verdict::Verdict;
 use crate::program::DEFAULT_SCENARIO;
-use crate::program::scenario::adapt;
+use crate::program::scenario::{adapt, declares_faults};
 use crate::testing::EXTENSION;
 
 /// Runs the subcommand on the process's command line.
@@ -100,12 +100,12 @@ fn serve_seeds(results: &mut Results<'_>, interrupt: &Interrupt) -> Result<(), U
         if !is_default {
             left_out.difference(&reported).for_each(|what| say(format!("left out {what}")));
         }
-        reported = left_out;
-        let declares_faults =
-            scenario.settled(seed).faults.is_some_and(|faults| !faults.is_empty()) || scenario.has_disruptive_steps();
+        reported.clone_from(&left_out);
+        let declares_faults = declares_faults(&scenario, seed);
         let only = args.each_call.as_ref().map(|_| Selection::default()).or(args.only.clone());
         let (source, timeout) = (Rc::new(source), args.timeout);
-        let trial = Trial { args, interrupt, runs, source, declares_faults, seed, only, is_rerun: false, timeout };
+        let is_rerun = false;
+        let trial = Trial { args, interrupt, runs, source, declares_faults, left_out, seed, only, is_rerun, timeout };
         if !serve_seed(trial, results)? || interrupt.status().is_some() {
             break;
         }

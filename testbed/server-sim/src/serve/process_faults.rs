@@ -5,7 +5,7 @@ use detcd_sim::Scenario;
 use detcd_sim::scenario::FaultKind::{self, ProgramCrash, ProgramPause};
 
 use super::command::{End, Program};
-use crate::event::Event;
+use crate::event::{Encounter, Event};
 use crate::host::world::World;
 
 /// The faults that need the program's process.
@@ -23,6 +23,13 @@ fn active(world: &World) -> Option<FaultKind> {
     [ProgramCrash, ProgramPause].into_iter().find(|kind| tap.faults.values().any(|(active, _)| active == kind))
 }
 
+/// Reports that the active faults of this kind have reached the command.
+fn report_halt(world: &World, kind: FaultKind) {
+    for ((index, _), _) in world.tap.lock().faults.iter().filter(|(_, (active, _))| *active == kind) {
+        world.emit(Event::Encountered(Encounter::Halted(*index, None)));
+    }
+}
+
 /// Like [`Program::wait`], but meanwhile pauses, kills and restarts the command as the active faults demand.
 pub(super) async fn supervise(program: &mut Program, world: &World) -> Result<Option<End>, UsageError> {
     if !program.has_group() {
@@ -36,6 +43,7 @@ pub(super) async fn supervise(program: &mut Program, world: &World) -> Result<Op
             if let Some(end) = program.kill().await {
                 return Ok(Some(end));
             }
+            report_halt(world, ProgramCrash);
             note("is killed");
             change.await;
             program.restart()?;
@@ -44,6 +52,7 @@ pub(super) async fn supervise(program: &mut Program, world: &World) -> Result<Op
         }
         if fault.is_some() {
             program.pause();
+            report_halt(world, ProgramPause);
             note("is paused");
         }
         tokio::select! {

@@ -25,7 +25,7 @@ pub(super) struct Case {
     pub explanation: Vec<String>,
     /// The number of the run that this explains, which may be one of shrinking.
     pub explained_run: u64,
-    /// It is empty if the run was not meant to have faults.
+    /// It has only what was left out, if the run was not meant to have faults.
     pub coverage: Coverage,
     pub report: Option<PathBuf>,
 }
@@ -39,16 +39,17 @@ impl Case {
         let verdict = run.verdict();
         let trial = &run.trial;
         let met = run.account.tally.named().map(|(name, count)| (name.replace(' ', "_"), json!(count)));
-        let is_for_faults = run.expects_faults() || trial.args.each_call.is_some();
-        let coverage =
-            if is_for_faults && run.end != End::Skipped { run.account.coverage.clone() } else { Coverage::default() };
+        let mut coverage = run.account.coverage.clone();
+        if run.end == End::Skipped || !run.tested.expects_faults && trial.args.each_call.is_none() {
+            coverage.forget_unmet();
+        }
         let json = json!({
             "scenario": trial.source.scenario.name, "seed": trial.seed,
             "only": trial.only.as_ref().map(ToString::to_string),
             "verdict": verdict.word(), "detail": verdict.detail(), "wall_ms": run.elapsed.as_millis() as u64,
             "successful_calls": run.successful_calls, "faults": run.account.faults.len(), "met": Map::from_iter(met),
             "warnings": run.warnings, "outlasted_faults_ms": run.outlasted / crate::host::world::MS,
-            "story": story_json(run), "untested": coverage.untested(), "shrunk": null, "again": null,
+            "story": story_json(run), "untested": coverage.gaps().not_tested(), "shrunk": null, "again": null,
         });
         let is_recording = trial.args.each_call.is_some() && !trial.is_rerun;
         let title = run.title();
@@ -120,7 +121,7 @@ impl Results<'_> {
         let verdict = self.verdict();
         json!({
             "verdict": verdict.word(), "detail": verdict.detail(), "status": status, "summary": text,
-            "untested": self.coverage().untested(), "explained_run": explained.map(|case| case.explained_run),
+            "untested": self.coverage().gaps().not_tested(), "explained_run": explained.map(|case| case.explained_run),
             "runs": Vec::from_iter(self.cases.iter().map(run)),
         })
     }
@@ -136,7 +137,7 @@ impl Results<'_> {
                 Verdict::Stopped => Status::Error,
             };
             let mut lines = case.explanation.clone();
-            if status == Status::Passed && self.args.each_call.is_none() {
+            if matches!(status, Status::Passed | Status::Skipped) && self.args.each_call.is_none() {
                 lines.extend(case.coverage.line());
             }
             suite.add(&case.title, case.seconds, status, &case.verdict.to_string(), &lines.join("\n"));

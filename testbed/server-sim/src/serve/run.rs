@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use detcd_sim::check::{Finding, ViolationKind};
 use detcd_sim::facts::WARNING;
 use detcd_sim::history::Nanos;
 use detcd_sim::plan::Plan;
+use detcd_sim::tested::Tested;
 use detcd_sim::{RunOptions, Scenario, TraceLine};
 use tokio::runtime::{Builder, Runtime};
 
@@ -32,6 +33,7 @@ use crate::host::call_faults::CallFault;
 use crate::host::executor::spawn;
 use crate::host::world::{MS, sleep};
 use crate::nemesis::{Followed, Nemesis, is_demanded};
+use crate::program::tested::{Asked, judge};
 use crate::program::users::with_root;
 use crate::program::{CHECKER, warm_up};
 use crate::run::{Simulation, paused_runtime};
@@ -52,6 +54,7 @@ pub(super) struct Trial<'a> {
     pub source: Rc<Source>,
     /// Whether the user's scenario has faults, even if they are left out.
     pub declares_faults: bool,
+    pub left_out: BTreeSet<String>,
     pub seed: u64,
     /// The faults, if they are not those of the seed.
     pub only: Option<Selection>,
@@ -66,8 +69,7 @@ pub(super) struct Run<'a> {
     pub number: u64,
     /// Why the planned faults never began.
     pub unready: Option<String>,
-    /// The minima of `[expect]` that it has missed.
-    pub shortfalls: Vec<String>,
+    pub tested: Tested,
     pub end: End,
     pub ending: Option<Ending>,
     pub finding: Option<Finding>,
@@ -108,6 +110,17 @@ impl<'a> Trial<'a> {
             Some(only) if only.0.is_empty() => format!("seed {}, no faults", self.seed),
             Some(only) if only.0.len() > FEW_FAULTS => format!("seed {}, {} faults", self.seed, only.0.len()),
             Some(only) => format!("seed {}, {only}", self.seed),
+        }
+    }
+
+    fn asked(&self) -> Asked<'_> {
+        let scenario = &self.source.scenario;
+        let is_fault = |name: &FaultName| *name != FaultName::Steps || scenario.has_disruptive_steps();
+        Asked {
+            has_faults: self.only.as_ref().map_or(self.declares_faults, |only| only.0.iter().any(is_fault)),
+            is_selection: self.only.is_some(),
+            left_out: &self.left_out,
+            expect: &scenario.expect,
         }
     }
 
@@ -184,10 +197,11 @@ impl<'a> Trial<'a> {
         if let Some(readiness) = self.start_cluster(&mut simulation, &runtime, ports, &environment) {
             (end, output, elapsed) =
                 self.serve(&mut simulation, &runtime, &readiness.nemesis, &environment.variables)?;
-            unready = readiness.obstacle.take();
+            readiness.nemesis.confirm_effects();
+            unready = readiness.obstacle.take().map(|why| format!("the program was never ready for faults: {why}"));
             outlasted = if world.plan.faults.is_empty() { 0 } else { readiness.nemesis.outlasted() };
         }
-        let (warnings, account) = simulation.checkers.findings(&world);
+        let (warnings, mut account) = simulation.checkers.findings(&world);
         let plan = &world.plan;
         let in_plan = |id: u64| plan.faults.iter().find(|planned| planned.id == id).map(FaultName::of);
         let steps = (!world.amendments().steps.begun.is_empty()).then_some(FaultName::Steps);
@@ -197,6 +211,9 @@ impl<'a> Trial<'a> {
             // The minima are for all of the scenario's faults.
             report.shortfalls = report.shortfalls_of(&scenario.expect.upper_bounds());
         }
+        let mut tested = judge(&self.asked(), plan, &mut account, &report);
+        // A fault on demand does not make up for the planned ones.
+        tested.untested_bounds.extend(unready.clone());
         let fitting = world.tap.lock().calls.take_recorded();
         let ending = ending_of(&report);
         let finding = report.verdict.violation().map(|violation| violation.finding.clone());
@@ -207,7 +224,7 @@ impl<'a> Trial<'a> {
             trial,
             number: self.runs.replace(self.runs.get() + 1),
             unready,
-            shortfalls: [report.shortfalls, report.untested].concat(),
+            tested,
             end,
             ending,
             finding,

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use detcd_scenarios::campaign::runner::describe;
-use detcd_sim::scenario::FaultKind;
 
 use super::command::End;
 use super::run::Run;
@@ -88,14 +87,6 @@ fn is_alike(one: &str, other: &str) -> bool {
     2 * one.intersection(&other).count() > one.len().max(other.len())
 }
 
-/// Returns whether a fault can keep a call, or its response, from passing between the program and a member.
-fn cuts_calls(kind: FaultKind) -> bool {
-    use FaultKind::*;
-    kind.stops_members()
-        || matches!(kind, Pause | ClientCut | CertificateExpiry | WriteError | SyncError)
-        || matches!(kind, ConnectionReset | ConnectionStall | ConnectionVanish | HalfClose)
-}
-
 impl Run<'_> {
     pub fn verdict(&self) -> Verdict {
         match (&self.ending, self.end) {
@@ -103,64 +94,26 @@ impl Run<'_> {
             (Some(ending), _) => Verdict::Failed(describe(ending)),
             (None, End::Interrupted(_)) => Verdict::Stopped,
             (None, End::Skipped) => Verdict::Inconclusive(self.end.to_string()),
-            (None, _) => self
-                .why_inconclusive()
-                .or(self.shortfall())
-                .or(self.unmeasured())
-                .map_or(Verdict::Ok, Verdict::Inconclusive),
+            (None, _) => self.why_inconclusive().map_or(Verdict::Ok, Verdict::Inconclusive),
         }
     }
 
-    pub fn expects_faults(&self) -> bool {
-        let is_fault =
-            |name: &FaultName| *name != FaultName::Steps || self.trial.source.scenario.has_disruptive_steps();
-        self.trial.only.as_ref().map_or(self.trial.declares_faults, |only| only.0.iter().any(is_fault))
-    }
-
+    /// Returns the reason of [`Run::tested`], or one that also says what to do about it.
     fn why_inconclusive(&self) -> Option<String> {
-        let Run { trial, account, .. } = self;
-        let expects_faults = self.expects_faults();
-        let is_healthy = !expects_faults && trial.args.each_call.is_none();
+        let Run { trial, account, tested, .. } = self;
+        let reason = tested.why_inconclusive()?;
         Some(match account.faults.len() {
-            0 if is_healthy && account.steps.unfinished.is_none() && !trial.args.denies_inconclusive() => return None,
-            _ if !account.has_called && self.output.contains("(cached)") => {
+            _ if !tested.has_calls && self.output.contains("(cached)") => {
                 "the program made no call, because Go has cached its result; use `go test -count=1`".into()
             }
-            _ if !account.has_called => "the program made no call to ETCD_ENDPOINTS".into(),
-            _ if let Some(why) = &self.unready => format!("the program was never ready for faults: {why}"),
-            _ if let Some(why) = &account.steps.unfinished => why.clone(),
-            _ if !expects_faults || account.faults_met > 0 || !account.steps.met.is_empty() => return None,
-            _ if self.started.contains(&FaultName::Steps) => "no step reached a call, a watch or a lease".into(),
+            _ if !tested.has_calls => "the program made no call to ETCD_ENDPOINTS".into(),
+            _ if let Some(why) = self.unready.as_ref().or(account.steps.unfinished.as_ref()) => why.clone(),
+            _ if !tested.expects_faults || tested.faults_met > 0 => reason,
+            _ if self.started.contains(&FaultName::Steps) => "no step had an effect on the program".into(),
             0 if trial.only.is_some() => "the fault did not take place".into(),
             0 => "the program ended before the first fault; --each-call injects faults into short tests".into(),
-            _ => "no fault reached a call, a watch or a lease; try more --seeds, or --each-call".into(),
-        })
-    }
-
-    fn shortfall(&self) -> Option<String> {
-        (!self.shortfalls.is_empty()).then(|| format!("[expect] is not met: {}", self.shortfalls.join(", ")))
-    }
-
-    /// Only calls that reach a member are measured, and a resumed watch counts as a new one. So some faults can hide
-    /// what a bound is about.
-    fn unmeasured(&self) -> Option<String> {
-        let expect = &self.trial.source.scenario.expect;
-        let tally = &self.account.tally;
-        if expect.watch_lag_p99_ms_max.is_some() && tally.watches_cut + tally.watches_compacted > 0 {
-            return Some("the time to resume a watch that was cut was not measured".into());
-        }
-        self.account.faults.iter().find_map(|fault| {
-            let name = fault.kind.name();
-            let cuts_calls = cuts_calls(fault.kind);
-            if cuts_calls && expect.bounds_calls() {
-                Some(format!("the outage of calls that `{name}` kept from the members was not measured"))
-            } else if cuts_calls && expect.leases_lost_max.is_some() && tally.leases_expired > 0 {
-                Some(format!("a lease has expired, and `{name}` may have kept its keepalives from the members"))
-            } else if cuts_calls && expect.watch_lag_p99_ms_max.is_some() {
-                Some(format!("the time to resume a watch after `{name}` was not measured"))
-            } else {
-                None
-            }
+            _ if trial.only.is_some() || !trial.declares_faults => "no fault had an effect on the program".into(),
+            _ => "no fault had an effect on the program; try more --seeds, or --each-call".into(),
         })
     }
 

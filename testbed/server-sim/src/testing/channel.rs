@@ -18,8 +18,8 @@ use tonic::transport::{self, Endpoint, channel::Change};
 use tower::ServiceExt as _;
 use tower::util::BoxCloneSyncService;
 
-use crate::host::socket::TcpStream;
 use crate::host::world::{Stream, World, host_name};
+use crate::program::ProgramStream;
 
 #[derive(Clone)]
 pub(super) struct Dialler {
@@ -82,7 +82,7 @@ impl Dialler {
     }
 }
 
-async fn relay(client: DuplexStream, socket: TcpStream) {
+async fn relay(client: DuplexStream, socket: ProgramStream) {
     let ((requests, mut to_client), (mut responses, to_member)) = (tokio::io::split(client), tokio::io::split(socket));
     tokio::select! {
         biased;

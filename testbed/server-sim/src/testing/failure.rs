@@ -23,7 +23,7 @@ pub struct Failure {
     pub seed: u64,
     /// The digest of all events of the run.
     pub digest: String,
-    /// The assertion or invariant that was violated.
+    /// The assertion or invariant that was violated, or why the test is inconclusive.
     pub violation: String,
     /// The typical mistakes that the members saw.
     pub warnings: Vec<String>,
@@ -40,6 +40,11 @@ pub struct Failure {
 }
 
 impl Failure {
+    pub(super) fn inconclusive(run: &RunReport, why: &str) -> Failure {
+        let violation = format!("inconclusive: {why}");
+        Failure { seed: run.seed, digest: run.digest.to_string(), violation, ..Failure::default() }
+    }
+
     pub(super) fn examine(
         test: &Test,
         source: Source,

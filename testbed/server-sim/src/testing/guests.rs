@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Outcome;
 use super::keys::Invariants;
-use crate::event::Event;
+use crate::event::{Encounter, Event};
 use crate::host::tap::FaultKey;
 use crate::host::world::{MS, Stream, World, frozen_at};
 use crate::nemesis::Nemesis;
@@ -151,6 +151,7 @@ impl Guests {
             let running: Vec<usize> = (1..all.len()).filter(|index| !all[*index].finished.is_cancelled()).collect();
             let victim = *running.get(below(draw, running.len() as u64) as usize)?;
             self.world().emit(Event::Noted(format!("{} {what}", all[victim].name)));
+            self.world().emit(Event::Encountered(Encounter::Halted(key.0, Some(all[victim].client.get()))));
             Some(victim)
         })
     }

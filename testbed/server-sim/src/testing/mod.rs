@@ -7,6 +7,7 @@ mod keys;
 mod run;
 mod sim;
 
+use std::io::{self, Write as _};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,12 +17,13 @@ use detcd_scenarios::catalogue;
 use detcd_scenarios::cli::args::DEFAULT_OUT;
 use detcd_scenarios::extension::Extension;
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::plan::Plan;
 use detcd_sim::{RunOptions, Verdict};
 
 use self::run::{Body, register};
-use crate::check::Coverage;
-use crate::check::WARNINGS;
-use crate::program::scenario::adapt;
+use crate::check::{Coverage, FORMER_WARNINGS, WARNINGS};
+use crate::program::scenario::{adapt, declares_faults};
+use crate::program::tested::{Asked, judge};
 use crate::program::{DEFAULT_SCENARIO, summary};
 
 pub use self::failure::Failure;
@@ -51,6 +53,7 @@ pub struct Test {
     scenario: String,
     seeds: Range<u64>,
     denies_warnings: bool,
+    denies_inconclusive: bool,
     has_real_ttl: bool,
     allowed: Vec<String>,
     shrink_runs: u64,
@@ -65,6 +68,7 @@ impl Test {
             scenario: DEFAULT_SCENARIO.into(),
             seeds: 0..20,
             denies_warnings: false,
+            denies_inconclusive: false,
             has_real_ttl: false,
             allowed: Vec::new(),
             shrink_runs: 50,
@@ -82,9 +86,15 @@ impl Test {
         Test { seeds, ..self }
     }
 
-    /// Makes each warning, such as a repeated write or a watch gap, a failure.
+    /// Makes each warning, such as a watch gap, a failure.
     pub fn deny_warnings(self) -> Test {
         Test { denies_warnings: true, ..self }
+    }
+
+    /// Fails the test if every run is inconclusive: it made no call, met none of its faults, or has not tested what
+    /// `[expect]` asks for. Without this, the test passes and says so on stderr.
+    pub fn deny_inconclusive(self) -> Test {
+        Test { denies_inconclusive: true, ..self }
     }
 
     /// Lets the scenario's faults wait out a TTL instead of revoking the lease, for code that relies on its clock.
@@ -92,12 +102,13 @@ impl Test {
         Test { has_real_ttl: true, ..self }
     }
 
-    /// Turns off one warning, such as `repeated-write`.
+    /// Turns off one warning, such as `watch-gap`.
     ///
     /// # Panics
     /// If there is no such warning.
     pub fn allow(mut self, warning: &str) -> Test {
-        assert!(WARNINGS.contains(&warning), "there is no warning `{warning}`; expected: {}", WARNINGS.join(", "));
+        let is_known = WARNINGS.contains(&warning) || FORMER_WARNINGS.contains(&warning);
+        assert!(is_known, "there is no warning `{warning}`; expected: {}", WARNINGS.join(", "));
         self.allowed.push(warning.into());
         self
     }
@@ -161,27 +172,34 @@ impl Test {
             return Err(UsageError(format!("there is no seed in {seeds:?}")));
         }
         let mut coverage = Coverage::default();
+        let mut inconclusive = Vec::new();
         for seed in seeds.clone() {
             let (source, left_out) = adapt(&given.scenario, seed, &self.name, &[])?;
-            left_out
-                .iter()
-                .filter(|_| seed == seeds.start)
-                .for_each(|what| eprintln!("{}: left out {what}", self.name));
-            let (report, warnings, account) = run::run(&source.scenario, seed, &RunOptions::default(), None);
+            let options = RunOptions::default();
+            let (report, warnings, mut account) = run::run(&source.scenario, seed, &options, None);
             if report.verdict != Verdict::Ok {
                 return Ok(Some(Failure::examine(self, source, &report, warnings, account)));
             }
             summary(&warnings).iter().for_each(|text| eprintln!("{} (seed {seed}): warning: {text}", self.name));
-            for reason in report.shortfalls.iter().chain(&report.untested) {
-                eprintln!("{} (seed {seed}): [expect] is not met: {reason}", self.name);
+            let has_faults = declares_faults(&given.scenario, seed);
+            let asked = Asked { has_faults, is_selection: false, left_out: &left_out, expect: &source.scenario.expect };
+            let tested = judge(&asked, &Plan::draw(&source.scenario, seed, &options), &mut account, &report);
+            if let Some(why) = tested.why_inconclusive() {
+                eprintln!("{} (seed {seed}): inconclusive: {why}", self.name);
+                inconclusive.push(Failure::inconclusive(&report, &why));
+            }
+            if !tested.expects_faults {
+                account.coverage.forget_unmet();
             }
             coverage.merge(&account.coverage);
         }
-        if given.scenario.swarm
-            || !given.scenario.steps.is_empty()
-            || given.scenario.faults.is_some_and(|faults| !faults.is_empty())
-        {
-            coverage.line().iter().for_each(|line| eprintln!("{}: {line}", self.name));
+        coverage.line().iter().for_each(|line| eprintln!("{}: {line}", self.name));
+        let has_tested = (inconclusive.len() as u64) < seeds.end - seeds.start;
+        match inconclusive.pop() {
+            Some(failure) if !has_tested && self.denies_inconclusive => return Ok(Some(failure)),
+            // Unlike `eprintln!`, this is not captured. The harness would otherwise show nothing but `ok`.
+            Some(failure) if !has_tested => _ = writeln!(io::stderr(), "{}: {}", self.name, failure.violation),
+            _ => {}
         }
         Ok(None)
     }

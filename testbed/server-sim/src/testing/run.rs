@@ -88,6 +88,7 @@ pub(super) fn run(
                 fail(&world, ViolationKind::Liveness, &detail);
             }
         }
+        guests.nemesis.confirm_effects();
         guests.stop();
     }
     let (warnings, account) = simulation.checkers.findings(&world);

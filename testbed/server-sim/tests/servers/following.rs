@@ -53,7 +53,7 @@ async fn enqueue(client: &mut Client, ttl_s: u32) -> Outcome<String> {
 fn only_the_holder_or_only_the_waiter_loses_its_lease_whatever_the_ttl_and_however_late_it_campaigns() {
     for (when, ttl_s, parts) in [
         ("lock-holder", 2, ["(TTL 2 s) expired at", "its holder lost", "which passed to"]),
-        ("lock-holder", 600, ["never recovered", "s early", "no reply showed the expiry"]),
+        ("lock-holder", 600, ["s early", "its holder lost", "no reply showed the expiry"]),
         ("lock-waiter", 60, ["waiting for \"chief\"", "it kept waiting without a key", "its turn came"]),
     ] {
         let lines = story(1, &format!("{{ kind = 'lease-expiry', when = '{when}', at_ms = 0 }}"), async move |sim| {
@@ -87,7 +87,7 @@ fn a_lock_that_is_held_for_much_less_than_its_ttl_is_lost_too() {
         }
         Ok(())
     });
-    assert_has(&lines[0], &["mishandled", "its holder lost", "still wrote without a condition"]);
+    assert_has(&lines[0], &["its holder lost", "the put of \"k\"", "which had no condition"]);
 }
 
 #[test]
@@ -109,8 +109,9 @@ fn idle_watches_are_compacted_and_those_that_recover_take_one_line_after_the_los
         });
         futures_util::future::try_join_all(caches).await.map(drop)
     });
-    assert_has(&lines[0], &["never recovered: the put of \"job\"", "its reply was lost"]);
-    assert_eq!(lines[1..], ["survived: compacted watches (12)"]);
+    assert_has(&lines[0], &["the put of \"job\"", "its reply was lost"]);
+    assert_has(&lines[1..].concat(), &["history was compacted", "its keys were read", "(one of 12 compacted watches)"]);
+    assert_eq!(lines.len(), 2, "{lines:?}");
 }
 
 #[test]
@@ -136,7 +137,7 @@ fn a_first_attempt_that_commits_after_its_retry_is_described_in_that_order() {
         sleep(2 * SECOND).await;
         Ok(())
     });
-    assert_has(&lines[0], &["the retry", "at revision 2", "the first attempt", "at revision 4", "undid revision 3"]);
+    assert_has(&lines[0], &["the same request", "revision 2", "the first one", "at revision 4", "undid revision 3"]);
 }
 
 #[test]
@@ -150,8 +151,8 @@ fn a_lease_of_each_purpose_expires_and_a_key_that_never_returns_comes_first() {
         }
         Ok(())
     });
-    assert_has(&lines[0], &["never recovered: the lease of \"/services/a\"", "for good"]);
-    assert_eq!(lines[1..], ["survived: expired leases (1)"]);
+    assert_has(&lines[0], &["the lease of \"/services/a\"", "it was not created again"]);
+    assert_has(&lines[1], &["the lease of \"/workers/a\"", "its keys were created again"]);
 }
 
 #[test]
@@ -163,7 +164,7 @@ fn an_observer_of_an_election_is_cut_like_a_watch() {
         while leaders.message().await.is_ok() {}
         Ok(())
     });
-    assert_has(&lines[0], &["the Observe stream of \"chief\" was cut", "never resumed"]);
+    assert_has(&lines[0], &["the Observe stream of \"chief\" was cut", "no new watch of its keys began"]);
 }
 
 #[test]

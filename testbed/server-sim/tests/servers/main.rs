@@ -1,6 +1,7 @@
 //! Tests of the server level, and of users' programs on it.
 
 mod bounds;
+mod effects;
 mod evidence;
 mod failure_files;
 mod following;

@@ -115,34 +115,21 @@ fn pauses_and_crashes_reach_the_tasks_that_a_program_spawns() {
 }
 
 #[test]
-fn only_a_retry_that_undoes_a_newer_change_is_a_repeated_write() {
-    let run = |is_conditional: bool, newer: &'static str| {
-        healthy().find_failure(async move |sim| {
-            let condition = Vec::from_iter(is_conditional.then(|| Compare::version("k", CompareOp::Equal, 0)));
-            let (mut client, txn) =
-                (sim.client().await, Txn::new().when(condition).and_then([TxnOp::put("k", "v", None)]));
-            sim.fault("kind = 'lost-reply'").await?;
-            assert!(client.txn(txn.clone()).await.is_err());
-            client.put("k", newer, None).await?;
-            Ok(client.txn(txn).await.map(drop)?)
-        })
-    };
-    assert_says(run(false, "new"), "undid revision 3, which set \"k\" to \"new\"");
-    assert!(run(true, "new").is_none() && run(false, "v").is_none());
-}
-
-#[test]
-fn the_next_round_of_a_loop_is_no_repeated_write() {
-    healthy().run(async |sim| {
+fn a_second_unlock_and_a_write_beside_a_lost_lock_get_no_warning() {
+    // The names of former warnings are still accepted.
+    healthy().allow("dead-watch").run(async |sim| {
         let mut client = sim.client().await;
-        for round in 0..3 {
-            client.put("k", "v", None).await?;
-            if round < 2 {
+        let options = LockOptions::new().with_lease(client.lease_grant(60, None).await?.id());
+        for round in 0..2 {
+            let lock = client.lock("lock", Some(options.clone())).await?;
+            if round == 0 {
                 sim.fault("kind = 'lost-reply'").await?;
             }
-            while client.delete("k", None).await.is_err() && round == 0 {}
+            assert_eq!(client.delete(lock.key(), None).await.is_err(), round == 0);
         }
-        Ok(())
+        client.lock("lock", Some(options)).await?;
+        sim.fault("kind = 'lease-expiry'").await?;
+        Ok(client.put("statistics", "v", None).await.map(drop)?)
     });
 }
 
@@ -161,6 +148,7 @@ fn only_a_watch_that_skips_events_without_a_read_has_a_gap() {
             sim.heal().await?;
             let mut watch = client.watch("k", Some(WatchOptions::new().with_start_revision(start))).await?;
             if reads {
+                sleep(5 * SECOND).await;
                 client.get("k", None).await?;
             }
             while let Ok(response) = tokio::time::timeout(SECOND, watch.message()).await {
@@ -169,52 +157,23 @@ fn only_a_watch_that_skips_events_without_a_read_has_a_gap() {
             Ok(())
         })
     };
-    assert_says(run("watch-cut", 0, false), "misses the change of \"k\" at revision 2");
+    assert_says(run("watch-cut", 0, false), "no watch or read has shown the change of \"k\" at revision 2");
     assert_says(run("watch-compact", 2, false), "compacted");
     assert!(run("watch-cut", 2, false).is_none() && run("watch-cut", 0, true).is_none());
 }
 
 #[test]
-fn only_an_unconditional_write_after_a_lost_lock_is_unfenced() {
-    let run = |kind: &'static str, is_fenced: bool| {
-        healthy().allow("expired-holder").find_failure(async move |sim| {
-            let mut client = sim.client().await;
-            let lease = client.lease_grant(2, None).await?.id();
-            let (mut keeper, _responses) = client.lease_keep_alive(lease).await?;
-            tokio::spawn(async move {
-                while keeper.keep_alive().await.is_ok() {
-                    sleep(SECOND / 2).await;
-                }
-            });
-            let lock = client.lock("lock", Some(LockOptions::new().with_lease(lease))).await?;
-            sim.fault(&format!("kind = '{kind}', duration_ms = 3000")).await?;
-            sleep(3 * SECOND).await;
-            let fence = Vec::from_iter(is_fenced.then(|| Compare::version(lock.key(), CompareOp::Greater, 0)));
-            Ok(client.txn(Txn::new().when(fence).and_then([TxnOp::put("k", "v", None)])).await.map(drop)?)
-        })
-    };
-    assert_says(run("withheld-keepalives", false), "unfenced write");
-    assert_says(run("fast-forward", false), "unfenced write");
-    assert!(run("withheld-keepalives", true).is_none() && run("watch-cut", false).is_none());
-}
-
-#[test]
-fn only_a_watch_that_has_had_time_to_resume_and_misses_a_change_is_dead() {
-    let run = |test: Test, key: &'static str, seconds: u32| {
-        test.find_failure(async move |sim| {
-            let mut client = sim.client().await;
-            let mut watch = client.watch("k", None).await?;
-            watch.message().await?;
-            sim.fault("kind = 'watch-cut', duration_ms = '100ms'").await?;
-            while watch.message().await.is_ok() {}
-            client.put(key, "v", None).await?;
-            sleep(seconds * SECOND).await;
-            Ok(())
-        })
-    };
-    assert_says(run(healthy(), "k", 4), "dead watch: the watch of \"k\" ended and was never resumed");
-    assert!(run(healthy(), "k", 1).is_none() && run(healthy(), "other", 4).is_none());
-    assert!(run(healthy().allow("dead-watch"), "k", 4).is_none());
+fn a_watch_that_the_program_no_longer_needs_gets_no_warning() {
+    healthy().run(async |sim| {
+        let mut client = sim.client().await;
+        let mut watch = client.watch("k", None).await?;
+        watch.message().await?;
+        sim.fault("kind = 'watch-cut', duration_ms = '100ms'").await?;
+        while watch.message().await.is_ok() {}
+        client.put("k", "v", None).await?;
+        sleep(4 * SECOND).await;
+        Ok(())
+    });
 }
 
 #[test]
@@ -254,26 +213,23 @@ fn a_watch_that_probes_for_the_compacted_revision_leaves_no_gap_in_what_was_read
 
 #[test]
 fn only_a_holder_that_ignores_the_expiry_of_its_lease_gets_a_warning() {
-    let run = |ignores: bool| {
+    let run = |keepalives: u32| {
         healthy().find_failure(async move |sim| {
             let mut client = sim.client().await;
             let lease = client.lease_grant(20, None).await?.id();
             client.put("k", "v", Some(PutOptions::new().with_lease(lease))).await?;
             let (mut keeper, mut responses) = client.lease_keep_alive(lease).await?;
             sim.fault("kind = 'lease-expiry'").await?;
-            for _ in 0..3 {
+            for _ in 0..keepalives {
                 keeper.keep_alive().await?;
                 assert_eq!(responses.message().await?.ok_or("no response")?.ttl(), 0);
                 sleep(SECOND).await;
-                if !ignores {
-                    break;
-                }
             }
             Ok(())
         })
     };
-    assert_says(run(true), "expired holder");
-    assert!(run(false).is_none());
+    assert_says(run(3), "expired holder");
+    assert!(run(2).is_none());
 }
 
 #[test]

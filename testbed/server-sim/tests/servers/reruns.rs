@@ -116,7 +116,7 @@ async fn a_write_breaks_the_watch_of_its_key() -> Outcome {
             Ok(!is_cut || is_compacted != (kind == "watch-compact"))
         };
         let result = drive(&[&format!("--each-call={kind}"), "--shrink-for=1ms"], program).await?;
-        assert_fails(&result, &format!("{kind}@put:2"), "it was never resumed, and missed the change of \"k\"");
+        assert_fails(&result, &format!("{kind}@put:2"), "so it got no event for the change of \"k\"");
     }
     Ok(())
 }
@@ -199,8 +199,10 @@ async fn a_pass_names_what_has_met_no_fault() -> Outcome {
         "no watch of \"k\" was cut",
         "no txn of \"chief/\" lost its reply",
     ];
-    assert_eq!(result["untested"], json!(expected));
-    assert!(result["summary"].as_str().is_some_and(|it| it.contains(&expected.join("; "))), "{result:#}");
+    for gap in expected.into_iter().chain(["fault `program-crash` was left out"]) {
+        assert!(result["untested"].as_array().is_some_and(|all| all.contains(&json!(gap))), "{gap}: {result:#}");
+        assert!(result["summary"].as_str().is_some_and(|it| it.contains(gap)), "{gap}: {result:#}");
+    }
     Ok(())
 }
 

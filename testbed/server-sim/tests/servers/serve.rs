@@ -61,12 +61,12 @@ fn an_error_in_a_later_run_keeps_the_results_of_the_earlier_ones() {
 }
 
 #[test]
-fn a_run_that_has_tested_nothing_is_inconclusive_unless_its_scenario_has_no_faults() {
+fn a_run_that_has_tested_nothing_is_inconclusive_even_if_its_scenario_has_no_faults() {
     for (line, status, expected) in [
         ("serve --faults-for forever -- true", 0, "inconclusive: the program made no call"),
         ("serve --deny-inconclusive -- echo (cached)", 4, "-count=1"),
         ("serve --deny-warnings --seeds 0..2 -- true", 4, "(runs: 2, inconclusive: 2)"),
-        ("serve Healthy -- true", 0, ": ok ("),
+        ("serve Healthy --allow dead-watch -- true", 0, ": inconclusive: the program made no call"),
         ("serve healthy --deny-inconclusive -- true", 4, "inconclusive: the program made no call"),
     ] {
         let (actual, text) = run(&line.split(' ').collect::<Vec<_>>());

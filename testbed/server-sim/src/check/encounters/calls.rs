@@ -10,7 +10,7 @@ use detcd_sim::scenario::FaultKind::{LostReply, LostRequest};
 use detcd_sim::sorted::SortedSet;
 
 use super::story::{Effect, Harm};
-use super::{Call, Encounters};
+use super::{Call, Encounters, Symptom};
 use crate::check::names::{self, quoted, seconds};
 use crate::check::served::NEIGHBOURS_MAX;
 use crate::operations::{key_ranges, operations};
@@ -34,7 +34,7 @@ fn describe_retry(retry: &Call) -> String {
         Some((_, Outcome::Failed(status))) => format!("failed with \"{}\"", status.message()),
         _ => retry.written().map_or("succeeded".into(), |revision| format!("committed at revision {revision}")),
     };
-    format!("; the retry at {} {result}", seconds(retry.at))
+    format!("; the same request at {} {result}", seconds(retry.at))
 }
 
 impl Encounters {
@@ -47,10 +47,9 @@ impl Encounters {
 
     /// `explained` has the revisions whose cause is known.
     fn effect_on_call(&self, call: &Call, explained: &mut SortedSet<Revision>) -> Option<Effect> {
-        let ended_at = call.end.as_ref().map_or(self.contact?, |(at, _)| *at);
-        let index = call.struck_by.or_else(|| self.cluster_fault_near(call.at, ended_at));
-        let fault = self.episode(index).filter(|_| !matches!(call.request, Request::LeaseKeepAlive(_)))?;
-        let cause = self.cause(index);
+        let (symptom, causes) = self.symptom_of_call(call)?;
+        let fault = self.episode(&causes)?;
+        let cause = self.cause(&causes);
         let effect = |sort, (text, harm)| {
             let text = format!("{} {text}", names::call(call, &self.served));
             Some(Effect { at: call.at, text, sort, harm, fault: Some(fault) })
@@ -61,8 +60,14 @@ impl Encounters {
         }
         match &call.end {
             None => return effect("unanswered calls", (format!("had no reply by the end{cause}"), Harm::Unlikely)),
+            Some((at, _)) if symptom == Symptom::CallDelayed => {
+                return effect("delayed calls", (format!("took {}{cause}", seconds(at - call.at)), Harm::Slight));
+            }
+            Some(_) if matches!(call.request, Request::LeaseKeepAlive(_)) => {
+                return effect("failed keepalives", (format!("failed{cause}"), Harm::Slight));
+            }
             Some((_, Outcome::Unknown)) => {}
-            Some(_) => return None,
+            Some(_) => return effect("failed calls", self.after_failure(call, &format!("was refused{cause}"))),
         }
         let revisions = (call.after + 1..=self.served.revision()).take(NEIGHBOURS_MAX);
         let unexplained = revisions.filter(|revision| fault.kind != LostRequest && !explained.contains(revision));
@@ -89,13 +94,13 @@ impl Encounters {
     /// Describes a call that has changed no key, and what the program did next.
     fn after_failure(&self, call: &Call, what: &str) -> (String, Harm) {
         if let Some(retry) = self.followers(call).find(|it| it.request == call.request) {
-            return (format!("{what}{}", describe_retry(retry)), Harm::Survived);
+            return (format!("{what}{}", describe_retry(retry)), Harm::Slight);
         }
         let keys = key_ranges(&call.request);
         let is_alike = |it: &&Call| it.request.name() == call.request.name() && key_ranges(&it.request) == keys;
         match self.followers(call).find(is_alike) {
-            Some(it) => (format!("{what}; a similar call was answered at {}", seconds(it.at)), Harm::Survived),
-            None => (format!("{what}; no retry succeeded"), Harm::Unlikely),
+            Some(it) => (format!("{what}; a similar call was answered at {}", seconds(it.at)), Harm::Slight),
+            None => (format!("{what}; no similar call was answered later"), Harm::Unlikely),
         }
     }
 
@@ -117,27 +122,27 @@ impl Encounters {
             && let Some(earlier) = answered_at(retry).filter(|it| *it < revision)
         {
             let retry = describe_retry(retry);
-            let text =
-                format!("was delayed, and {loss}{retry}; then the first attempt committed, at revision {revision}");
+            let text = format!("was delayed, and {loss}{retry}; then the first one committed, at revision {revision}");
             let undone = undone(earlier, revision);
-            return undone.map_or((text.clone(), Harm::Possible), |it| (text + &it, Harm::Mishandled));
+            return undone.map_or((text.clone(), Harm::Possible), |it| (text + &it, Harm::Suspect));
         }
         let mut text = format!("committed (it {} at revision {revision}), but {loss}", change(own));
         if let Some(retry) = retry
             && let Some(again) = retry.written()
         {
-            text += &format!("; the retry at {} took effect a second time, at revision {again}", seconds(retry.at));
+            let at = seconds(retry.at);
+            text += &format!("; the same request at {at} took effect a second time, at revision {again}");
             let undone = undone(revision, again);
-            return undone.map_or((text.clone(), Harm::Possible), |it| (text + &it, Harm::Mishandled));
+            return undone.map_or((text.clone(), Harm::Possible), |it| (text + &it, Harm::Suspect));
         }
-        text += &retry.map_or("; no retry of it succeeded".into(), describe_retry);
+        text += &retry.map(describe_retry).unwrap_or_default();
         let later = Vec::from_iter(self.followers(call).filter(|it| answered_at(it) >= Some(revision)).filter(touches));
         let write = |it: &&Call| Some((it.at, self.served.changes(it.written()?).find(|kv| kv.key == own.key)?));
         match (later.iter().find_map(write), later.first()) {
             (Some((at, kv)), _) => text += &format!("; a call at {} then {}", seconds(at), change(kv)),
             _ if retry.is_some() => {}
             (None, Some(read)) => text += &format!("; the key was read at {}", seconds(read.at)),
-            (None, None) => return (text + ", and the key was not read again", Harm::Unrecovered),
+            (None, None) => return (text + "; no later call has read or written the key", Harm::Lasting),
         }
         (text, Harm::Possible)
     }

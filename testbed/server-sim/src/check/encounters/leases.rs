@@ -5,13 +5,13 @@ use detcd_core::KeyRange;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_sim::history::{Nanos, Outcome};
-use detcd_sim::scenario::FaultKind::{LeaseExpiry, WithheldKeepalives};
 
 use super::story::{Effect, Harm};
 use super::{Call, Coverage, Encounters};
 use crate::check::leases::{Expired, Place, without_id};
 use crate::check::mistakes::REACT_WITHIN;
 use crate::check::names::{self, quoted, seconds};
+use crate::check::served::Watch;
 use crate::host::world::SECOND;
 use crate::operations::{conditions, kvs, operations};
 
@@ -48,12 +48,46 @@ impl Encounters {
         self.served.leases.expired.iter().filter_map(|expired| self.effect_on_lease(expired)).collect()
     }
 
+    /// Returns whether a reply or an event has shown the expiry to any of the program's connections.
+    pub(super) fn is_seen(&self, expired: &Expired) -> bool {
+        let reads_a_key = |call: &Call| {
+            let mut later = call.reads().filter(|read| read.revision > expired.after);
+            later.any(|read| expired.lease.keys.iter().any(|key| read.keys.contains(key)))
+        };
+        self.calls_since(expired).any(|call| reveals(call, expired) || reads_a_key(call))
+            || self.served.watches.values().any(|watch| self.has_shown(watch, expired))
+    }
+
+    /// Returns whether a reply or an event has shown the expiry to the lease's own client.
+    fn is_seen_by_owner(&self, expired: &Expired) -> bool {
+        // The next contender watches the key, too, and may share the connection.
+        let has_rival = expired.places.iter().any(|place| place.before.is_some());
+        let is_own = |watch: &Watch| !has_rival && expired.lease.clients.contains(&watch.client);
+        self.calls_since(expired).any(|call| reveals(call, expired))
+            || self.served.watches.values().any(|watch| is_own(watch) && self.has_shown(watch, expired))
+    }
+
+    fn calls_since(&self, expired: &Expired) -> impl DoubleEndedIterator<Item = &Call> {
+        self.served.calls.values().filter(|call| ended_at(call) >= expired.at)
+    }
+
+    fn has_shown(&self, watch: &Watch, expired: &Expired) -> bool {
+        let deleted_at = expired.after + 1;
+        watch.first <= deleted_at
+            && expired.lease.keys.iter().any(|it| self.served.has_delivered(watch, it, deleted_at))
+    }
+
     /// A program that ends before its next keepalive has not handled the expiry.
-    pub(super) fn note_unseen_expiries(&self, coverage: &mut Coverage) {
-        for expired in self.served.leases.expired.iter().filter(|it| it.lease.is_renewed && it.places.is_empty()) {
-            let is_seen = self.served.calls.values().any(|call| ended_at(call) >= expired.at && reveals(call, expired));
-            coverage.note("no reply showed the expiry of {}", quoted(&expired.lease.directory), is_seen);
-        }
+    pub(super) fn note_unseen_expiry(&self, expired: &Expired, coverage: &mut Coverage) {
+        let has_owner = expired.lease.is_renewed || !expired.places.is_empty();
+        let is_seen = if has_owner { self.is_seen_by_owner(expired) } else { self.is_seen(expired) };
+        let name = match expired.places.first() {
+            Some(Place { lock, behind: None, .. }) => format!("its lease to the holder of {}", names::lock(lock)),
+            Some(Place { lock, .. }) => format!("its lease to a waiter for {}", names::lock(lock)),
+            None if expired.lease.directory.is_empty() => "a lease without keys".into(),
+            None => quoted(&expired.lease.directory),
+        };
+        coverage.note("no reply showed the expiry of {}", name, is_seen);
     }
 
     fn effect_on_lease(&self, expired: &Expired) -> Option<Effect> {
@@ -63,15 +97,14 @@ impl Encounters {
         let is_kept = lease.is_renewed
             || !expired.places.is_empty()
             || self.served.calls.values().any(|call| is_refused_keepalive(call, expired.id));
-        if early_s == 0 && !is_kept {
+        let causes = self.causes_of_expiry(expired);
+        if early_s == 0 && !is_kept && causes.is_empty() {
             return None;
         }
-        let fault =
-            self.fault_near(at, at, if early_s > 0 { &[LeaseExpiry] } else { &[WithheldKeepalives, LeaseExpiry] });
         let early = if early_s > 0 { format!(" {early_s} s early,") } else { String::new() };
-        let mut text = format!("{} expired{early} at {}{}", names::lease(expired), seconds(at), self.cause(fault));
+        let mut text = format!("{} expired{early} at {}{}", names::lease(expired), seconds(at), self.cause(&causes));
         let mut sort = "expired leases";
-        let mut harm = Harm::Survived;
+        let mut harm = Harm::Slight;
         match expired.places.first() {
             Some(place) => {
                 sort = "lost locks";
@@ -81,14 +114,14 @@ impl Encounters {
             None if lease.keys.is_empty() => {}
             None if let Some(key) = lease.keys.iter().find(|key| !self.is_restored(expired, key)) => {
                 let key = if Some(key) == expired.key() { "that key".into() } else { quoted(key) };
-                text += &format!(", which deleted {key} for good");
-                harm = if is_kept { Harm::Unrecovered } else { Harm::Possible };
+                text += &format!(", which deleted {key}; it was not created again");
+                harm = if is_kept { Harm::Lasting } else { Harm::Possible };
             }
             None => text += ", and its keys were created again",
         }
         let (sequel, reaction) = if is_kept { self.reaction(expired) } else { (String::new(), Harm::Unlikely) };
         let reaction = if lease.keys.is_empty() { reaction.min(Harm::Possible) } else { reaction };
-        Some(Effect { at, text: text + &sequel, sort, harm: harm.max(reaction), fault: self.episode(fault) })
+        Some(Effect { at, text: text + &sequel, sort, harm: harm.max(reaction), fault: self.episode(&causes) })
     }
 
     /// Returns whether a key was created again after its lease had expired. It may have the new lease's ID in its name.
@@ -120,12 +153,12 @@ impl Encounters {
         let watches = || self.served.watches.values().filter(|it| it.keys == KeyRange::One(ahead.clone()));
         let since = watches().map(|it| it.at).rfind(|at| *at <= expired.at);
         let watch = since.and_then(|since| watches().find(|it| it.at >= since && it.broken.is_none()));
-        if let Some(watch) = watch.filter(|it| it.ended_at.is_none_or(|end| end > expired.at)) {
+        if let Some(watch) = watch.filter(|it| it.ended.is_none_or(|(end, _)| end > expired.at)) {
             match changes.find(|(_, kv)| kv.key == ahead && kv.version == 0 && kv.mod_revision < watch.next) {
                 Some((at, _)) => {
                     text += &format!("; it kept waiting without a key, and its turn came at {}", seconds(at))
                 }
-                None if watch.ended_at.unwrap_or(self.now) < expired.at + REACT_WITHIN => {}
+                None if watch.ended.map_or(self.now, |(at, _)| at) < expired.at + REACT_WITHIN => {}
                 None => text += "; it kept waiting without a key",
             }
         }
@@ -134,17 +167,17 @@ impl Encounters {
 
     /// Says whether the program has learned of an expiry, and what it did until it took a new lease.
     fn reaction(&self, expired: &Expired) -> (String, Harm) {
-        let later = || self.served.calls.values().filter(|call| ended_at(call) >= expired.at);
+        let later = || self.calls_since(expired);
         let is_own = |call: &Call| expired.lease.clients.contains(&call.client);
         let report = later().filter(|call| reveals(call, expired)).min_by_key(|call| ended_at(call));
         let reported_at = report.map_or(Nanos::MAX, ended_at);
         let mut grants = later().filter(|call| matches!(call.response(), Some(Response::LeaseGrant(_))));
         let grant = grants.find(|call| is_own(call) || call.at >= reported_at);
         let mut harm = match (grant, report) {
-            (Some(_), _) => Harm::Survived,
+            (Some(_), _) => Harm::Slight,
             (None, Some(_)) => Harm::Likely,
             (None, None) if self.now < expired.at + 2 * SECOND => Harm::Possible,
-            (None, None) => Harm::Unrecovered,
+            (None, None) => Harm::Lasting,
         };
         let mut text = String::new();
         let mut meanwhile = later().take_while(|call| grant.is_none_or(|grant| call.op < grant.op));
@@ -152,10 +185,11 @@ impl Encounters {
         if let Some(write) =
             meanwhile.find(|it| is_own(it) && self.served.unfenced_revision(it).is_some_and(lacks_lock))
         {
-            text += &format!("; its client still wrote without a condition, in {}", names::call(write, &self.served));
-            harm = harm.max(Harm::Mishandled);
+            text += &format!("; its client then made {}, which had no condition", names::call(write, &self.served));
+            harm = harm.max(Harm::Suspect);
         }
         text += &match report {
+            None if self.is_seen_by_owner(expired) => "; a watch showed the expiry to its client".into(),
             None => "; no reply showed the expiry to its client".into(),
             Some(call) if is_refused_keepalive(call, expired.id) => {
                 format!("; a keepalive reported the expiry at {}", seconds(reported_at))
@@ -167,7 +201,7 @@ impl Encounters {
             && ended_at(first) + REACT_WITHIN <= last.at
         {
             text += &format!(", but its client kept renewing it until {}", seconds(last.at));
-            harm = Harm::Unrecovered;
+            harm = Harm::Lasting;
         }
         text.extend(grant.map(|grant| format!("; a new lease was granted at {}", seconds(grant.at))));
         (text, harm)

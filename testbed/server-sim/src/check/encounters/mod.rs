@@ -1,39 +1,67 @@
-//! Records what a user's program has met: its calls, watches and leases, and the faults that reached them.
+//! Records what a user's program has met: its calls, watches, leases and connections, and the faults that reached them.
+//!
+//! `symptoms` decides which faults the program has met, with the help of `causes`. The verdict, the tally, the story
+//! and `coverage` all follow from that.
 
 mod calls;
+mod causes;
 mod coverage;
 mod leases;
 mod steps;
 mod story;
+mod symptoms;
 mod watches;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
+use detcd_core::api::Request;
 use detcd_core::types::Revision;
-use detcd_sim::faults::Episode;
-use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
+use detcd_core::{KeyRange, NodeStatus};
+use detcd_sim::faults::{Episode, Links};
+use detcd_sim::history::{ClientId, HistoryEvent, Nanos, WatcherId};
 use detcd_sim::machine::MachineId;
-use detcd_sim::scenario::FaultKind::{self, *};
+use detcd_sim::sorted::SortedMap;
 
+use self::causes::{Causes, Reach};
 pub(crate) use self::coverage::Coverage;
 use self::steps::Steps;
-use self::story::Effect;
+use self::story::{Effect, Harm};
+use self::symptoms::DELAY_MIN;
+pub(crate) use self::symptoms::{Symptom, Tally};
 use super::leases::Leases;
-use super::served::{Call, Served};
+use super::names::seconds;
+use super::served::{Call, NEIGHBOURS_MAX, Served};
+use crate::event::{Encounter, Mishap, MishapKind, WatchEnd};
+use crate::host::tap::FaultKey;
 use crate::host::world::SECOND;
 use crate::operations::{kvs, serializable_keys};
 
-/// How long after its end a fault may still be the cause of an error, because of elections and reconnects.
-const AFTERMATH: Nanos = 3 * SECOND;
+/// How many failures of connections are kept. A program may reconnect in a tight loop.
+const MISHAPS_MAX: usize = 100_000;
 
-struct Fault {
-    episode: Episode,
-    machine: Option<MachineId>,
+/// What a program waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Wait {
+    /// The reply to a call. A local one needs no other member.
+    Reply { rpc: &'static str, is_write: bool, is_local: bool },
+    /// The event of a change that has committed.
+    Event,
+}
+
+impl Wait {
+    fn of(request: &Request) -> Wait {
+        let is_local = !serializable_keys(request).is_empty();
+        Wait::Reply { rpc: request.name(), is_write: request.is_write(), is_local }
+    }
+}
+
+/// A time for which a fault has held back the creation of a watch. If the client gave up, there is no `watcher`.
+struct Hold {
+    index: usize,
+    keys: KeyRange,
+    watcher: Option<WatcherId>,
     from: Nanos,
-    to: Option<Nanos>,
-    has_struck: bool,
+    to: Nanos,
 }
 
 #[derive(Default)]
@@ -41,62 +69,37 @@ pub(crate) struct Encounters {
     pub(super) served: Served,
     /// The number of successful calls and created watches.
     pub answered: u64,
-    faults: BTreeMap<usize, Fault>,
+    causes: Causes,
     /// The time of the run's latest event.
     pub(super) now: Nanos,
-    /// The time of the program's last contact with a member.
-    contact: Option<Nanos>,
-    /// The number of its unanswered calls and open watches.
-    open: i64,
-    tally: Tally,
-}
-
-/// How often the program met each effect of a fault.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tally {
-    pub replies_lost: u64,
-    pub requests_lost: u64,
-    /// The other calls that ended without a definite outcome during a fault.
-    pub calls_failed: u64,
-    pub watches_cut: u64,
-    pub watches_compacted: u64,
-    pub leases_expired: u64,
-    pub stale_reads: u64,
-}
-
-impl Tally {
-    pub fn named(&self) -> [(&'static str, u64); 7] {
-        [
-            ("replies lost", self.replies_lost),
-            ("requests lost", self.requests_lost),
-            ("calls failed", self.calls_failed),
-            ("watches cut", self.watches_cut),
-            ("watches compacted", self.watches_compacted),
-            ("leases expired", self.leases_expired),
-            ("stale reads", self.stale_reads),
-        ]
-    }
-}
-
-impl fmt::Display for Tally {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let parts = self.named().into_iter().filter(|it| it.1 > 0).map(|(name, count)| format!("{name}: {count}"));
-        f.write_str(&Vec::from_iter(parts).join(", "))
-    }
+    has_called: bool,
+    /// The shortest wait of each sort at each member, while no fault hindered a member.
+    fastest: SortedMap<(MachineId, Wait), Nanos>,
+    mishaps: Vec<(Nanos, Mishap)>,
+    holds: Vec<Hold>,
+    /// By their revisions, the faults that have compacted the history.
+    compactions: SortedMap<Revision, usize>,
+    /// The faults that have paused or crashed a program, each with its client unless that is unknown.
+    halts: Vec<(usize, Option<ClientId>)>,
 }
 
 /// What a program has met in a run.
 #[derive(Debug, Default)]
 pub(crate) struct Account {
+    /// Whether it has made a call, or a fault has kept it from that.
     pub has_called: bool,
     pub tally: Tally,
     effects: Vec<Effect>,
     pub coverage: Coverage,
+    /// Whether a lease has expired, also if the program has not noticed.
+    pub has_expiry: bool,
     /// Whether a lease has ended before its TTL had passed.
     pub has_early_expiry: bool,
+    /// Whether a watch was cut or compacted, also if the program has not noticed.
+    pub has_broken_watch: bool,
     /// The faults that started, those that are most likely to have harmed the program first.
     pub faults: Vec<Episode>,
-    /// How many of those, from the first on, reached the program.
+    /// How many of those, from the first on, the program has met.
     pub faults_met: usize,
     pub steps: Steps,
 }
@@ -109,142 +112,194 @@ impl Account {
     }
 }
 
-/// Returns whether a fault of this kind has no effect unless it hits a call, a watch or a lease.
-fn is_aimed(kind: FaultKind) -> bool {
-    matches!(kind, LostReply | LostRequest | WatchCut | WatchCompact | WithheldKeepalives | LeaseExpiry)
+/// Recording.
+impl Encounters {
+    pub(super) fn observe(&mut self, now: Nanos, event: &HistoryEvent) {
+        self.served.observe(now, event);
+        match event {
+            HistoryEvent::Invoke { .. } | HistoryEvent::WatchOpen { .. } => self.has_called = true,
+            HistoryEvent::Return { op, .. } => {
+                let Some(call) = self.served.calls.get(op).filter(|call| call.response().is_some()) else { return };
+                self.answered += 1;
+                if call.struck_by.is_none() {
+                    self.note_wait(call.route.machine, Wait::of(&call.request), now - call.at);
+                }
+            }
+            HistoryEvent::WatchReceive { watcher, response } => {
+                self.answered += u64::from(response.created);
+                kvs(&response.events).take(1).for_each(|kv| self.note_event(*watcher, kv.mod_revision));
+            }
+            _ => {}
+        }
+    }
+
+    fn note_wait(&mut self, machine: MachineId, wait: Wait, time: Nanos) {
+        if self.causes.is_calm() {
+            let fastest = self.fastest.entry((machine, wait)).or_insert(time);
+            *fastest = time.min(*fastest);
+        }
+    }
+
+    fn note_event(&mut self, watcher: WatcherId, revision: Revision) {
+        let Some(watch) = self.served.watches.get_mut(&watcher) else { return };
+        let due = self.served.revisions.get(&revision).map_or(self.now, |(at, _)| watch.at.max(*at));
+        if self.now - due >= DELAY_MIN && watch.lags.len() < NEIGHBOURS_MAX {
+            watch.lags.push((due, self.now));
+        }
+        // An event from the history says nothing about how fast a new one arrives.
+        if due > watch.at {
+            let machine = watch.route.machine;
+            self.note_wait(machine, Wait::Event, self.now - due);
+        }
+    }
+
+    pub(super) fn fault(&mut self, (index, machine): FaultKey, episode: Episode, is_active: bool, cut: Links) {
+        match is_active {
+            true => self.causes.start(self.now, index, episode, machine, cut),
+            false => self.causes.end(self.now, index),
+        }
+    }
+
+    /// Notes the status of a member after a step, or `None` if it has no running node.
+    pub(super) fn set_status(&mut self, machine: MachineId, status: Option<NodeStatus>) {
+        self.causes.set_status(self.now, machine, status);
+    }
+
+    /// Notes which strikes have had their effect on the members, by their numbers.
+    pub fn confirm(&mut self, has_hit_members: impl Fn(usize) -> bool) {
+        let hit = Vec::from_iter(self.causes.faults.keys().copied().filter(|index| has_hit_members(*index)));
+        hit.into_iter().for_each(|index| self.causes.confirm(index));
+    }
+
+    pub(super) fn encounter(&mut self, encounter: Encounter) {
+        let now = self.now;
+        match encounter {
+            Encounter::CallStruck(index, op) => {
+                let Some(call) = self.served.calls.get_mut(&op) else { return };
+                call.struck_by = Some(index);
+                if let Request::LeaseKeepAlive(renewal) = &call.request {
+                    self.served.leases.withhold(renewal.id, index);
+                }
+            }
+            Encounter::CallOrphaned(op) => _ = self.served.calls.get_mut(&op).map(|call| call.has_lost_member = true),
+            Encounter::WatchBroken(watcher, end) => {
+                let Some(watch) = self.served.watches.get_mut(&watcher) else { return };
+                watch.broken.get_or_insert((now, None));
+                match end {
+                    WatchEnd::Cut(index) => watch.cut_by = Some(index),
+                    WatchEnd::Refused => watch.is_refused = true,
+                    WatchEnd::Orphaned => watch.has_lost_member = true,
+                    WatchEnd::Abandoned => {}
+                }
+            }
+            Encounter::WatchHeld { index, keys, watcher, from } => {
+                self.holds.push(Hold { index, keys, watcher, from, to: now });
+            }
+            Encounter::Compacted(index, revision) => _ = self.compactions.insert(revision, index),
+            Encounter::LeaseChosen(index, lease) => self.served.leases.aim_at(lease, index),
+            Encounter::Halted(index, client) => self.halts.push((index, client)),
+            Encounter::Connection(mishap) => self.add_mishap(mishap),
+        }
+    }
+
+    fn add_mishap(&mut self, mishap: Mishap) {
+        let now = self.now;
+        let watches = self.served.watches.values_mut().filter(|it| Some(it.route.connection) == mishap.connection);
+        for watch in watches {
+            // The member may have noticed first.
+            let ended_at = watch.ended.map_or(now, |(at, _)| at);
+            if mishap.kind == MishapKind::Broken && now <= ended_at + DELAY_MIN {
+                watch.broken.get_or_insert((ended_at, None));
+            }
+        }
+        if self.mishaps.len() < MISHAPS_MAX {
+            self.mishaps.push((now, mishap));
+        }
+    }
+
+    /// Notes that a member has removed a lease. Call it before the revision that deletes the keys.
+    pub(super) fn end_lease(&mut self, id: i64) {
+        let revision = self.served.revision();
+        self.served.leases.end(self.now, revision, id);
+    }
 }
 
+/// Queries.
 impl Encounters {
     pub fn leases(&self) -> &Leases {
         &self.served.leases
     }
 
-    pub fn observe(&mut self, now: Nanos, event: &HistoryEvent) {
-        self.served.observe(now, event);
-        match event {
-            HistoryEvent::Revision { .. } | HistoryEvent::Compaction { .. } => return,
-            HistoryEvent::Return { op, outcome } => self.complete(now, *op, outcome),
-            HistoryEvent::WatchReceive { response, .. } if response.compact_revision > 0 => {
-                self.tally.watches_compacted += 1;
-            }
-            HistoryEvent::WatchReceive { response, .. } => self.answered += u64::from(response.created),
-            _ => {}
-        }
-        self.contact = Some(now);
-        self.open += match event {
-            HistoryEvent::Invoke { .. } | HistoryEvent::WatchOpen { .. } => 1,
-            HistoryEvent::Return { .. } | HistoryEvent::WatchEnd { .. } => -1,
-            _ => 0,
-        };
+    /// Returns whether the strike with this index has cut watches, none of whose keys has changed since.
+    pub fn has_cut_idle_watches(&self, index: usize) -> bool {
+        let cut = || self.served.watches.values().filter(|it| it.cut_by == Some(index) && !it.is_observer());
+        cut().next().is_some() && cut().all(|watch| !self.served.has_changed_since_end(watch))
     }
 
-    fn complete(&mut self, now: Nanos, op: OpId, outcome: &Outcome) {
-        let Some(call) = self.served.calls.get(&op) else { return };
-        self.answered += u64::from(call.response().is_some());
-        let has_failed = *outcome == Outcome::Unknown && call.struck_by.is_none();
-        self.tally.calls_failed += u64::from(has_failed && self.cluster_fault_near(call.at, now).is_some());
-        self.tally.stale_reads += u64::from(self.missed_by(call).is_some());
+    /// Returns the last time at which a fault may have kept a reply from the program, while its requests still arrived.
+    pub(super) fn replies_may_lag_until(&self) -> Nanos {
+        let faults = self.causes.faults.values().filter(|it| matches!(it.reach, Reach::Connections | Reach::Clients));
+        faults.map(|fault| fault.to.unwrap_or(Nanos::MAX)).max().unwrap_or(0)
     }
 
-    pub fn fault(&mut self, now: Nanos, index: usize, episode: Episode, machine: Option<MachineId>, is_active: bool) {
-        let fault = Fault { episode, machine, from: now, to: None, has_struck: false };
-        let has_struck = self.faults.get(&index).is_some_and(|fault| self.is_met(fault));
-        let fault = self.faults.entry(index).or_insert(fault);
-        (fault.to, fault.has_struck) = ((!is_active).then_some(now), has_struck);
-    }
-
-    /// Returns whether a fault has hit the program, or has affected the members while it had a call or a watch open.
-    fn is_met(&self, fault: &Fault) -> bool {
-        let overlaps = fault.to.is_none() && (self.open > 0 || self.contact >= Some(fault.from));
-        fault.has_struck || overlaps && !is_aimed(fault.episode.kind)
-    }
-
-    /// Notes that the fault with this index has hit an operation.
-    pub fn strike(&mut self, index: usize, op: OpId) {
-        let Some((fault, call)) = self.faults.get_mut(&index).zip(self.served.calls.get_mut(&op)) else { return };
-        fault.has_struck = true;
-        call.struck_by = Some(index);
-        self.tally.replies_lost += u64::from(fault.episode.kind == LostReply);
-        self.tally.requests_lost += u64::from(fault.episode.kind == LostRequest);
-    }
-
-    pub fn break_watch(&mut self, now: Nanos, watcher: WatcherId) {
-        let Some(watch) = self.served.watches.get_mut(&watcher) else { return };
-        watch.broken = Some((now, None));
-        self.tally.watches_cut += 1;
-        self.strike_with(&[WatchCut, WatchCompact]);
-    }
-
-    /// Notes that a member has removed a lease. Call it before the revision that deletes the keys.
-    pub fn end_lease(&mut self, now: Nanos, id: i64) {
-        let revision = self.served.revision();
-        let mut active = self.faults.values().filter(|it| it.to.is_none());
-        let is_by_fault = active.any(|it| match it.episode.kind {
-            WithheldKeepalives => self.served.leases.is_renewed(id),
-            kind => matches!(kind, LeaseExpiry | FaultKind::FastForward),
-        });
-        if self.served.leases.end(now, revision, id, is_by_fault).is_some() {
-            self.tally.leases_expired += 1;
-            self.strike_with(&[LeaseExpiry]);
-        }
-    }
-
-    fn strike_with(&mut self, kinds: &[FaultKind]) {
-        let active = self.faults.values_mut().filter(|it| it.to.is_none() && kinds.contains(&it.episode.kind));
-        active.for_each(|fault| fault.has_struck = true);
-    }
-
-    /// Returns the index of the likeliest cause of what happened between `from` and `to`: a fault of one of these
-    /// `kinds`, or else one that affects the members.
-    fn fault_near(&self, from: Nanos, to: Nanos, kinds: &[FaultKind]) -> Option<usize> {
-        let is_near = |it: &Fault| it.from <= to && it.to.is_none_or(|end| from <= end + AFTERMATH);
-        let near = self.faults.iter().filter(|(_, it)| is_near(it));
-        let fitting = near.filter(|(_, it)| kinds.contains(&it.episode.kind) || !is_aimed(it.episode.kind));
-        let rank = |it: &Fault| (it.to.is_none_or(|end| from <= end), kinds.contains(&it.episode.kind), it.from);
-        fitting.max_by_key(|(_, it)| rank(it)).map(|(index, _)| *index)
-    }
-
-    fn cluster_fault_near(&self, from: Nanos, to: Nanos) -> Option<usize> {
-        self.fault_near(from, to, &[])
-    }
-
-    /// Returns the revision and key of a change that a serializable read has missed because of a fault.
-    fn missed_by(&self, call: &Call) -> Option<(Revision, Bytes)> {
-        let Some((end, Outcome::Ok(response))) = &call.end else { return None };
-        let ranges = serializable_keys(&call.request);
-        let seen = response.header()?.revision;
-        let is_stale = !ranges.is_empty() && seen < call.after;
-        self.cluster_fault_near(call.at, *end).filter(|_| is_stale)?;
-        let mut later = self.served.revisions.range(seen + 1..=call.after).flat_map(|(_, (_, events))| kvs(events));
-        later.find(|kv| ranges.iter().any(|keys| keys.contains(&kv.key))).map(|kv| (kv.mod_revision, kv.key.clone()))
-    }
-
-    /// Names a fault, for the end of a clause.
-    fn cause(&self, index: Option<usize>) -> String {
-        let Some(fault) = index.map(|index| &self.faults[&index]) else { return String::new() };
+    /// Names the first of these faults, for the end of a clause.
+    fn cause(&self, causes: &[usize]) -> String {
+        let Some(fault) = causes.first().map(|index| &self.causes.faults[index]) else { return String::new() };
         let machine = fault.machine.map(|machine| format!(" {machine}")).unwrap_or_default();
         format!(" (fault: {}{machine})", fault.episode.kind.name())
     }
 
-    fn episode(&self, index: Option<usize>) -> Option<Episode> {
-        index.map(|index| self.faults[&index].episode)
+    fn episode(&self, causes: &[usize]) -> Option<Episode> {
+        causes.first().map(|index| self.causes.faults[index].episode)
+    }
+
+    fn effects_on_connections(&self) -> Vec<Effect> {
+        let effect = |(at, mishap): &(Nanos, Mishap)| {
+            let causes = self.causes.of_mishap(*at, mishap);
+            let what = match mishap.kind {
+                MishapKind::Refused => "was refused",
+                MishapKind::Unanswered => "was not answered",
+                MishapKind::Stalled => "stalled",
+                MishapKind::Broken => "broke",
+            };
+            let text = format!("a connection to {} {what} at {}{}", mishap.machine, seconds(*at), self.cause(&causes));
+            let fault = Some(self.episode(&causes)?);
+            Some(Effect { at: *at, text, sort: "failed connections", harm: Harm::Slight, fault })
+        };
+        self.mishaps.iter().filter_map(effect).collect()
     }
 
     pub fn account(&self) -> Account {
-        let effects = [self.effects_on_calls(), self.effects_on_watches(), self.effects_on_leases()].concat();
-        let harm = |fault: &Fault| effects.iter().filter(|it| it.fault == Some(fault.episode)).map(|it| it.harm).max();
-        let rank = |it: &Fault| (self.is_met(it) || harm(it).is_some(), harm(it), it.from);
-        let mut faults = Vec::from_iter(self.faults.values().map(|it| (rank(it), it)));
+        let mut tally = Tally::default();
+        let mut met = BTreeSet::new();
+        for (symptom, causes) in self.symptoms() {
+            tally.add(symptom);
+            met.extend(causes);
+        }
+        let effects = [
+            self.effects_on_calls(),
+            self.effects_on_watches(),
+            self.effects_on_leases(),
+            self.effects_on_connections(),
+        ];
+        let effects = effects.concat();
+        let harm = |episode: Episode| effects.iter().filter(|it| it.fault == Some(episode)).map(|it| it.harm).max();
+        let strikes = self.causes.faults.iter();
+        let mut faults =
+            Vec::from_iter(strikes.map(|(index, it)| ((met.contains(index), harm(it.episode), it.from), it.episode)));
         faults.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
         let mut seen = BTreeSet::new();
-        faults.retain(|(_, fault)| seen.insert(fault.episode.id));
+        faults.retain(|(_, episode)| seen.insert(episode.id));
+        let expired = &self.served.leases.expired;
         Account {
-            has_called: self.contact.is_some(),
-            tally: self.tally,
+            has_called: self.has_called || tally.of(Symptom::ConnectionFailed) + tally.of(Symptom::WatchDelayed) > 0,
+            tally,
             faults_met: faults.iter().filter(|((is_met, ..), _)| *is_met).count(),
-            faults: faults.into_iter().map(|(_, fault)| fault.episode).collect(),
-            coverage: self.coverage(),
-            has_early_expiry: self.served.leases.expired.iter().any(|it| it.early_by() >= SECOND),
+            faults: faults.into_iter().map(|(_, episode)| episode).collect(),
+            coverage: self.coverage(&tally),
+            has_expiry: !expired.is_empty(),
+            has_early_expiry: expired.iter().any(|it| it.early_by() >= SECOND),
+            has_broken_watch: self.served.watches.values().any(|watch| watch.broken.is_some()),
             effects,
             steps: Steps::default(),
         }

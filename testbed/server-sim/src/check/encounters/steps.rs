@@ -1,13 +1,17 @@
 //! What the steps of a scenario did to a program, apart from their faults.
 
-use detcd_core::api::{Code, Status};
+use detcd_core::api::Status;
 use detcd_sim::history::{Nanos, Outcome};
 use detcd_sim::steps::{Disruption, Progress};
 
-use super::{AFTERMATH, Coverage, Encounters};
+use super::symptoms::is_outage;
+use super::{Coverage, Encounters};
 use crate::check::names;
 use crate::check::served::Call;
-use crate::host::world::World;
+use crate::host::world::{SECOND, World};
+
+/// How long after a step of maintenance the members may still refuse calls, because of an election.
+const AFTERMATH: Nanos = 3 * SECOND;
 
 #[derive(Debug, Default)]
 pub(crate) struct Steps {
@@ -57,10 +61,9 @@ impl Encounters {
             let what = match (disruption, outcome) {
                 (Disruption::Alarm, Outcome::Failed(status @ (Status::NoSpace | Status::Corrupt)))
                 | (Disruption::Compaction, Outcome::Failed(status @ Status::Compacted)) => failed_with(*status),
-                (Disruption::Maintenance, Outcome::Failed(status)) if status.code() == Code::Unavailable => {
-                    failed_with(*status)
+                (Disruption::Maintenance, _) if self.symptom_of_call(call).is_none() => {
+                    failed_with(call.status.filter(|status| is_outage(*status))?)
                 }
-                (Disruption::Maintenance, Outcome::Unknown) if call.struck_by.is_none() => "failed".into(),
                 _ => return None,
             };
             is_in_time(*at).then(|| (call.at, format!("{} {what}", names::call(call, &self.served))))
@@ -68,8 +71,10 @@ impl Encounters {
         let on_watches = self.served.watches.values().filter_map(|watch| {
             let (at, compacted) = watch.broken?;
             let what = match (disruption, compacted) {
-                (Disruption::Compaction, Some(_)) => "was compacted",
-                (Disruption::Maintenance, None) => "was cut",
+                (Disruption::Compaction, Some(_)) if self.cause_of_compaction(watch).is_none() => "was compacted",
+                (Disruption::Maintenance, None) if watch.is_refused && self.causes_of_cut(watch).is_empty() => {
+                    "was cut"
+                }
                 _ => return None,
             };
             is_in_time(at).then(|| (at, format!("{} {what} at {}", names::watch(watch), names::seconds(at))))

@@ -20,24 +20,25 @@ pub(super) struct Effect {
     pub fault: Option<Episode>,
 }
 
-/// How likely it is that the program has gone wrong here.
+/// How likely it is that the program has gone wrong here. This is a guess, so it only orders the lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Harm {
-    /// It has retried, resumed or replaced what it lost.
-    Survived,
+    /// It has only waited, or has repeated, resumed or replaced what it lost.
+    Slight,
     /// It has not, but the members saw no consequence.
     Unlikely,
     /// The members cannot see whether it has drawn the right conclusion.
     Possible,
     /// Likewise, and few programs are prepared for it.
     Likely,
-    /// The members saw it make a typical mistake.
-    Mishandled,
-    Unrecovered,
+    /// The members saw what is often a mistake.
+    Suspect,
+    /// It has not got back what it lost.
+    Lasting,
 }
 
 /// Returns the lines of the story: the worst effect of each fault that `is_left` after shrinking, then the others by
-/// harm and the latest first, and then one line for all that the program has survived.
+/// harm and the latest first, and then one line that counts the rest.
 pub(super) fn rank(effects: &[Effect], is_left: impl Fn(&Episode) -> bool) -> Vec<(Nanos, String)> {
     // One fault may do the same to dozens of watches.
     let mut alike = SortedMap::new();
@@ -50,21 +51,15 @@ pub(super) fn rank(effects: &[Effect], is_left: impl Fn(&Episode) -> bool) -> Ve
     let mut seen = SortedSet::new();
     let (mut described, others): (Vec<_>, Vec<_>) =
         groups.into_iter().partition(|(effect, _)| effect.fault.is_some_and(|it| is_left(&it) && seen.insert(it.id)));
-    let (survived, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|(it, _)| it.harm == Harm::Survived);
     described.extend(others);
     let rest = described.split_off(described.len().min(DESCRIBED_MAX));
     let more = format!("and {} more", rest.iter().map(|(_, count)| count).sum::<usize>());
-    described.into_iter().map(describe).chain(count(&more, &rest)).chain(count("survived", &survived)).collect()
+    described.into_iter().map(describe).chain(count(&more, &rest)).collect()
 }
 
 fn describe((effect, count): (&Effect, usize)) -> (Nanos, String) {
-    let label = match effect.harm {
-        Harm::Unrecovered => "never recovered: ",
-        Harm::Mishandled => "mishandled: ",
-        _ => "",
-    };
     let others = if count > 1 { format!(" (one of {count} {})", effect.sort) } else { String::new() };
-    (effect.at, format!("{label}{}{others}", effect.text))
+    (effect.at, format!("{}{others}", effect.text))
 }
 
 fn count(label: &str, groups: &[(&Effect, usize)]) -> Option<(Nanos, String)> {

@@ -1,5 +1,4 @@
-//! Finds a client that keeps renewing a lease after a keepalive has reported its expiry. It presumably still acts as
-//! the holder of that lease's keys.
+//! Finds a client that keeps renewing a lease after keepalives have reported its expiry. No renewal can succeed then.
 
 use detcd_core::api::Response;
 use detcd_sim::history::{MS, Nanos};
@@ -12,31 +11,33 @@ pub(crate) const REACT_WITHIN: Nanos = 500 * MS;
 
 #[derive(Default)]
 pub(super) struct ExpiredHolders {
-    /// When a keepalive first reported the expiry of each lease.
-    reported_at: SortedMap<i64, Nanos>,
+    /// When keepalives have reported the expiry of each lease. Only the first two are kept.
+    reports: SortedMap<i64, Vec<Nanos>>,
     warned: SortedSet<i64>,
 }
 
 impl ExpiredHolders {
-    /// Notes a fault that may have held up keepalives, or the replies to them.
-    pub fn restart_clocks(&mut self) {
-        self.reported_at.clear();
-    }
-
-    pub fn complete(&mut self, now: Nanos, call: &Call, served: &Served) -> Option<String> {
+    /// Judges a call that has ended. A report from before `lag_until` may not have reached the program.
+    pub fn complete(&mut self, now: Nanos, call: &Call, served: &Served, lag_until: Nanos) -> Option<String> {
         let Response::LeaseKeepAlive(renewal) = call.response()? else { return None };
         if renewal.ttl > 0 {
-            self.reported_at.remove(&renewal.id);
+            self.reports.remove(&renewal.id);
             return None;
         }
         let expired = served.leases.expired.iter().rfind(|it| it.id == renewal.id && it.key().is_some())?;
-        let reported_at = *self.reported_at.entry(renewal.id).or_insert(now);
-        (reported_at + REACT_WITHIN <= call.at && self.warned.insert(renewal.id)).then(|| {
+        let reports = self.reports.entry(renewal.id).or_default();
+        reports.retain(|at| *at > lag_until);
+        // A client that was paused may send one more keepalive before it reads the first report.
+        let [first, second] = reports[..] else {
+            reports.push(now);
+            return None;
+        };
+        (second + REACT_WITHIN <= call.at && self.warned.insert(renewal.id)).then(|| {
             format!(
-                "expired holder: {} was renewed at {}, although a keepalive had reported its expiry at {}",
+                "expired holder: {} was renewed at {}, although keepalives had reported its expiry since {}",
                 names::lease(expired),
                 names::seconds(call.at),
-                names::seconds(reported_at)
+                names::seconds(first)
             )
         })
     }

@@ -1,5 +1,7 @@
 //! Intercepts the calls of a user's program inside the members. It records them, and injects the faults that are aimed
-//! at clients.
+//! at clients. With inert faults, it does and reports everything but the harm.
+
+mod watches;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +15,6 @@ use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::proto::etcdserverpb::watch_create_request::FilterType;
 use detcd_core::proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
 use detcd_core::types::{LeaseId, Revision};
-use detcd_core::watch::WatchMessage;
 use detcd_sim::faults::Episode;
 use detcd_sim::history::{ClientId, HistoryEvent, OpId, Outcome, WatcherId, says_nothing_was_done};
 use detcd_sim::machine::MachineId;
@@ -22,9 +23,10 @@ use detcd_sim::scenario::FaultSpec;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
 
+use self::watches::WatchStream;
 use super::call_faults::{CallFaults, CallName};
 use super::world::World;
-use crate::event::Event;
+use crate::event::{Encounter, Event, Route};
 use crate::operations::{conditions, key_ranges, operations, range_responses, serializable_keys, written_revision};
 
 /// The numbers and IDs of the faults that are tied to calls start here, above those of faults on demand.
@@ -41,8 +43,8 @@ pub(crate) struct Tap {
 
 #[derive(Default)]
 pub(crate) struct TapState {
-    /// The program's connections, by the port from which they were dialled.
-    pub clients: BTreeMap<u16, ClientId>,
+    /// The client and the number of each of the program's connections, by the port from which it was dialled.
+    pub clients: BTreeMap<u16, (ClientId, u64)>,
     /// The active faults that are aimed at programs, each with its draw.
     pub faults: BTreeMap<FaultKey, (FaultKind, u64)>,
     /// The member that served the latest serializable read.
@@ -50,8 +52,8 @@ pub(crate) struct TapState {
     /// The leases whose keepalives a `lease-expiry` withholds, by its strike.
     withheld: BTreeMap<FaultKey, i64>,
     pub calls: CallFaults,
-    /// The faults of calls that need the operator, each with the channel that it drops when it is done.
-    pub for_operator: VecDeque<(FaultKind, oneshot::Sender<()>)>,
+    /// The faults of calls that need the operator, each with its index and a channel to drop when it is done.
+    pub for_operator: VecDeque<(FaultKind, usize, oneshot::Sender<()>)>,
     /// The keys of the program's open watchers.
     watched: BTreeMap<WatcherId, KeyRange>,
     /// The leases to which the program has attached keys.
@@ -107,14 +109,15 @@ impl Tap {
 
 /// Returns the interceptor for a call that `machine` has received from `port`, if that belongs to the program.
 pub(crate) fn interceptor(world: &Arc<World>, machine: MachineId, port: u16) -> Option<Box<dyn Interceptor>> {
-    let client = *world.tap.lock().clients.get(&port)?;
-    Some(Box::new(Caller { world: Arc::clone(world), machine, client }))
+    let (client, connection) = *world.tap.lock().clients.get(&port)?;
+    Some(Box::new(Caller { world: Arc::clone(world), machine, client, connection }))
 }
 
 struct Caller {
     world: Arc<World>,
     machine: MachineId,
     client: ClientId,
+    connection: u64,
 }
 
 impl Caller {
@@ -125,8 +128,21 @@ impl Caller {
         active.find(|(_, machine)| machine.is_none_or(|machine| machine == self.machine))
     }
 
-    fn record(&self, event: HistoryEvent) {
-        self.world.emit(Event::Served(self.machine, event, None));
+    /// Returns whether faults do harm.
+    fn is_armed(&self) -> bool {
+        !self.world.plan.has_inert_faults
+    }
+
+    fn record(&self, event: HistoryEvent, status: Option<Status>) {
+        self.world.emit(Event::Served(Route { machine: self.machine, connection: self.connection }, event, status));
+    }
+
+    fn report(&self, encounter: Encounter) {
+        self.world.emit(Event::Encountered(encounter));
+    }
+
+    fn is_member_dead(&self) -> bool {
+        self.world.lock().machines[self.machine].process.is_none()
     }
 
     /// Notes the revision of a response's header. Some RPCs leave it 0.
@@ -150,9 +166,6 @@ impl<'a> CallStrike<'a> {
         let fault = Episode::on_demand(&FaultSpec::new(kind, Default::default()), id, world.now(), 0);
         let strike = CallStrike { world, key: (id as usize, machine), fault };
         strike.report(true);
-        if matches!(kind, WatchCut | WatchCompact) {
-            world.tap.start(strike.key, kind, 0);
-        }
         strike
     }
 
@@ -165,7 +178,7 @@ impl<'a> CallStrike<'a> {
     async fn finish(self) {
         if matches!(self.fault.kind, WatchCompact | LeaseExpiry) {
             let (sender, done) = oneshot::channel();
-            self.world.tap.lock().for_operator.push_back((self.fault.kind, sender));
+            self.world.tap.lock().for_operator.push_back((self.fault.kind, self.key.0, sender));
             self.world.tap.changed.notify_waiters();
             let _ = done.await;
         }
@@ -195,29 +208,38 @@ impl<'a> Operation<'a> {
         let Caller { world, machine, .. } = self.caller;
         let strikes = world.tap.lock().calls.strikes(kind, self.name, &self.request);
         let strike = strikes.then(|| CallStrike::start(world, kind, (kind == StaleMember).then_some(*machine)))?;
-        if matches!(kind, LostReply | LostRequest | StaleMember) {
-            world.emit(Event::Struck(strike.key.0, self.op));
+        match kind {
+            WatchCut | WatchCompact => world.tap.start(strike.key, kind, 0),
+            LeaseExpiry => {}
+            _ => self.caller.report(Encounter::CallStruck(strike.key.0, self.op)),
         }
         Some(strike)
     }
 
-    /// Returns whether a timed fault of this kind is active. It then counts as having hit the call.
-    fn meets(&self, kind: FaultKind) -> Option<FaultKey> {
-        self.caller.fault(&[kind]).inspect(|key| self.caller.world.emit(Event::Struck(key.0, self.op)))
+    /// Returns whether a timed fault of this kind is active. It then hits the call, and ends.
+    fn uses_up(&self, kind: FaultKind) -> bool {
+        let Some(key) = self.caller.fault(&[kind]) else { return false };
+        self.caller.report(Encounter::CallStruck(key.0, self.op));
+        self.caller.world.tap.end(key);
+        true
     }
 
-    /// Like [`Operation::meets`], for a fault that ends when it has hit a call.
-    fn uses_up(&self, kind: FaultKind) -> bool {
-        self.meets(kind).map(|key| self.caller.world.tap.end(key)).is_some()
+    /// Waits while a fault withholds the keepalives of this lease.
+    async fn withhold(&self, lease: i64) {
+        let tap = &self.caller.world.tap;
+        let chosen = || tap.lock().withheld.iter().find(|(_, id)| **id == lease).map(|(key, _)| *key);
+        let fault = || chosen().or_else(|| self.caller.fault(&[WithheldKeepalives]));
+        while let Some(key) = fault().filter(|_| self.caller.is_armed()) {
+            self.caller.report(Encounter::CallStruck(key.0, self.op));
+            tap.until(|| fault() != Some(key)).await;
+        }
     }
 
     async fn perform(&self, reply: Reply<'_>) -> Result<Response, Status> {
         let Caller { world, machine, .. } = self.caller;
         if let Request::LeaseKeepAlive(renewal) = &self.request {
-            self.meets(WithheldKeepalives);
-            let is_chosen = || world.tap.lock().withheld.values().any(|lease| *lease == renewal.id);
-            world.tap.until(|| self.caller.fault(&[WithheldKeepalives]).is_none() && !is_chosen()).await;
-        } else if self.uses_up(LostRequest) || self.offer(LostRequest).is_some() {
+            self.withhold(renewal.id).await;
+        } else if (self.uses_up(LostRequest) || self.offer(LostRequest).is_some()) && self.caller.is_armed() {
             return Err(Status::Timeout);
         }
         let cut = [WatchCompact, WatchCut].into_iter().filter(|_| self.is_watched()).find_map(|kind| self.offer(kind));
@@ -232,15 +254,18 @@ impl<'a> Operation<'a> {
         }
         let has_written = written_revision(&response).is_some();
         let has_effect = has_written || self.request.is_write() && operations(&self.request).is_empty();
-        let is_lost = has_written && self.uses_up(LostReply) || has_effect && self.offer(LostReply).is_some();
+        let is_struck = has_written && self.uses_up(LostReply) || has_effect && self.offer(LostReply).is_some();
+        let is_lost = is_struck && self.caller.is_armed();
         if has_written {
             world.tap.lock().calls.note(LostReply, self.name, &self.request, is_lost);
         }
         if is_lost {
             return Err(Status::Timeout);
         }
-        let stale = self.stale(&response, *machine).filter(|_| self.offer(StaleMember).is_some());
-        Ok(stale.unwrap_or(response))
+        match self.stale(&response, *machine) {
+            Some(stale) if self.offer(StaleMember).is_some() && self.caller.is_armed() => Ok(stale),
+            _ => Ok(response),
+        }
     }
 
     fn is_watched(&self) -> bool {
@@ -286,12 +311,14 @@ impl<'a> Operation<'a> {
 impl Drop for Operation<'_> {
     fn drop(&mut self) {
         if matches!(self.request, Request::Range(_)) {
-            let has_failed = !matches!(self.outcome, Outcome::Ok(_));
+            let has_failed = self.outcome == Outcome::Unknown;
             self.caller.world.tap.lock().calls.note(LostRequest, self.name, &self.request, has_failed);
         }
-        let event =
-            HistoryEvent::Return { op: self.op, outcome: std::mem::replace(&mut self.outcome, Outcome::Unknown) };
-        self.caller.world.emit(Event::Served(self.caller.machine, event, self.status));
+        if self.caller.is_member_dead() {
+            self.caller.report(Encounter::CallOrphaned(self.op));
+        }
+        let outcome = std::mem::replace(&mut self.outcome, Outcome::Unknown);
+        self.caller.record(HistoryEvent::Return { op: self.op, outcome }, self.status);
     }
 }
 
@@ -304,22 +331,23 @@ impl Interceptor for Caller {
             }
             let op = OpId(tap.new_number());
             let name = tap.lock().calls.name(&request);
-            self.record(HistoryEvent::Invoke { op, client: self.client, request: request.clone() });
+            self.record(HistoryEvent::Invoke { op, client: self.client, request: request.clone() }, None);
             let mut operation = Operation { caller: &self, op, name, request, outcome: Outcome::Unknown, status: None };
             let result = operation.perform(reply).await;
             result.iter().filter_map(Response::header).for_each(|header| self.show(header.revision));
             match &result {
                 Ok(response) => operation.outcome = Outcome::Ok(response.clone()),
                 Err(status) if says_nothing_was_done(*status) => operation.outcome = Outcome::Failed(*status),
-                Err(status) => operation.status = Some(*status),
+                Err(_) => {}
             }
+            operation.status = result.as_ref().err().copied();
             drop(operation);
             result
         })
     }
 
     fn watch(self: Box<Self>) -> Arc<dyn WatchInterceptor> {
-        Arc::new(WatchStream { caller: *self, watchers: Mutex::default() })
+        Arc::new(WatchStream::new(*self))
     }
 
     /// An observer is recorded as a watch that wants no events, because it starts again from the current leader.
@@ -331,93 +359,5 @@ impl Interceptor for Caller {
             stream.admit(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await;
             stream.cut().await
         })
-    }
-}
-
-struct WatchStream {
-    caller: Caller,
-    watchers: Mutex<Watchers>,
-}
-
-#[derive(Default)]
-struct Watchers {
-    /// The watchers whose `created` responses are outstanding. Those arrive in the order of the requests.
-    requested: VecDeque<WatcherId>,
-    /// The created watchers, by their watch ID within the stream.
-    created: BTreeMap<i64, WatcherId>,
-}
-
-impl WatchStream {
-    fn watchers(&self) -> MutexGuard<'_, Watchers> {
-        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns whether a fault, rather than the client, is the likely reason why the stream ends now.
-    fn is_broken(&self) -> bool {
-        let state = self.caller.world.lock();
-        let host = &state.machines[self.caller.machine];
-        let is_reset =
-            |(machine, fault): &(_, Episode)| *machine == self.caller.machine && fault.kind == ConnectionReset;
-        self.caller.fault(&[WatchCut, WatchCompact]).is_some()
-            || host.signalled_at.is_some()
-            || host.status.is_none_or(|status| status.leader.0 == 0)
-            || state.tcp.traps.iter().any(is_reset)
-    }
-
-    fn end(&self, watcher: WatcherId) {
-        self.caller.world.tap.lock().watched.remove(&watcher);
-        self.caller.record(HistoryEvent::WatchEnd { watcher });
-    }
-
-    async fn until_cut_is(&self, is_active: bool) {
-        self.caller.world.tap.until(|| self.caller.fault(&[WatchCut, WatchCompact]).is_some() == is_active).await;
-    }
-}
-
-impl WatchInterceptor for WatchStream {
-    fn admit<'a>(&'a self, request: &'a WatchRequest) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            self.until_cut_is(false).await;
-            if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
-                let (watcher, client) = (WatcherId(self.caller.world.tap.new_number()), self.caller.client);
-                self.watchers().requested.push_back(watcher);
-                self.caller.world.tap.lock().watched.insert(watcher, KeyRange::new(&create.key, &create.range_end));
-                self.caller.record(HistoryEvent::WatchOpen { watcher, client, request: create.clone() });
-            }
-        })
-    }
-
-    fn observe(&self, response: &WatchMessage) {
-        let (head, mut watchers) = (response.head(), self.watchers());
-        let watcher =
-            if head.created { watchers.requested.pop_front() } else { watchers.created.remove(&head.watch_id) };
-        let Some(watcher) = watcher else { return };
-        self.caller.record(HistoryEvent::WatchReceive { watcher, response: response.clone().into_response() });
-        head.header.iter().for_each(|header| self.caller.show(header.revision));
-        match head.canceled {
-            true => self.end(watcher),
-            false => _ = watchers.created.insert(head.watch_id, watcher),
-        }
-    }
-
-    fn cut(&self) -> BoxFuture<'_, Status> {
-        Box::pin(async {
-            self.until_cut_is(false).await;
-            self.until_cut_is(true).await;
-            Status::Stopped
-        })
-    }
-}
-
-impl Drop for WatchStream {
-    fn drop(&mut self) {
-        let Watchers { requested, created } = std::mem::take(&mut *self.watchers());
-        let (world, is_broken) = (&self.caller.world, self.is_broken());
-        for watcher in created.into_values().chain(requested) {
-            if is_broken {
-                world.emit(Event::WatchBroken(watcher));
-            }
-            self.end(watcher);
-        }
     }
 }

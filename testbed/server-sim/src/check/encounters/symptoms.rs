@@ -1,0 +1,250 @@
+//! The one rule by which a program meets a fault: one of its own connections got an error, a delay, a stale value or an
+//! expiry, or missed an event, because of that fault. A symptom whose cause is unknown counts for no fault.
+
+use std::fmt;
+
+use bytes::Bytes;
+use detcd_core::api::{Code, Request, Status};
+use detcd_core::types::Revision;
+use detcd_sim::history::{MS, Nanos, Outcome};
+use detcd_sim::machine::MachineId;
+use detcd_sim::scenario::FaultKind::{FastForward, LostReply, LostRequest, NoSpace, StaleMember};
+
+use super::causes::{Fault, Reach};
+use super::{Encounters, Hold, Wait};
+use crate::check::leases::Expired;
+use crate::check::served::{Call, Watch};
+use crate::event::MishapKind;
+use crate::operations::{kvs, serializable_keys};
+
+/// A wait is a delay if it takes this long, and [`DELAY_FACTOR`] times as long as the fastest without a fault.
+pub(super) const DELAY_MIN: Nanos = 50 * MS;
+const DELAY_FACTOR: u64 = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Symptom {
+    ReplyLost,
+    RequestLost,
+    CallFailed,
+    CallDelayed,
+    WatchCut,
+    WatchCompacted,
+    WatchDelayed,
+    LeaseExpired,
+    StaleRead,
+    ConnectionFailed,
+    ProgramHalted,
+}
+
+impl Symptom {
+    const NAMED: [(Symptom, &str); 11] = [
+        (Symptom::ReplyLost, "replies lost"),
+        (Symptom::RequestLost, "requests lost"),
+        (Symptom::CallFailed, "calls failed"),
+        (Symptom::CallDelayed, "calls delayed"),
+        (Symptom::WatchCut, "watches cut"),
+        (Symptom::WatchCompacted, "watches compacted"),
+        (Symptom::WatchDelayed, "watches delayed"),
+        (Symptom::LeaseExpired, "leases expired"),
+        (Symptom::StaleRead, "stale reads"),
+        (Symptom::ConnectionFailed, "connections failed"),
+        (Symptom::ProgramHalted, "programs halted"),
+    ];
+}
+
+/// How often faults have given the program each symptom.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tally([u64; Symptom::NAMED.len()]);
+
+impl Tally {
+    pub(super) fn add(&mut self, symptom: Symptom) {
+        self.0[symptom as usize] += 1;
+    }
+
+    pub fn of(&self, symptom: Symptom) -> u64 {
+        self.0[symptom as usize]
+    }
+
+    pub fn named(&self) -> [(&'static str, u64); Symptom::NAMED.len()] {
+        Symptom::NAMED.map(|(symptom, name)| (name, self.of(symptom)))
+    }
+}
+
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parts = self.named().into_iter().filter(|it| it.1 > 0).map(|(name, count)| format!("{name}: {count}"));
+        f.write_str(&Vec::from_iter(parts).join(", "))
+    }
+}
+
+/// Returns whether an error is about the cluster's state, and not about the request.
+pub(super) fn is_outage(status: Status) -> bool {
+    status == Status::TooManyRequests || matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded)
+}
+
+/// A wrong clock delays nothing by itself.
+fn can_delay(fault: &Fault) -> bool {
+    fault.reach != Reach::Clock
+}
+
+fn or_else(causes: Vec<usize>, others: impl FnOnce() -> Vec<usize>) -> Vec<usize> {
+    if causes.is_empty() { others() } else { causes }
+}
+
+impl Encounters {
+    /// Returns each symptom that the program has had, with the indexes of the faults that have caused it.
+    pub(super) fn symptoms(&self) -> Vec<(Symptom, Vec<usize>)> {
+        let mut all = Vec::from_iter(self.served.calls.values().filter_map(|call| self.symptom_of_call(call)));
+        for watch in self.served.watches.values() {
+            all.push((Symptom::WatchCut, self.causes_of_cut(watch)));
+            all.push((Symptom::WatchCompacted, Vec::from_iter(self.cause_of_compaction(watch))));
+            all.extend(self.lags(watch).into_iter().map(|(.., causes)| (Symptom::WatchDelayed, causes)));
+        }
+        let holds = self.holds.iter().filter(|hold| self.is_felt(hold));
+        all.extend(holds.map(|hold| (Symptom::WatchDelayed, vec![hold.index])));
+        let seen = self.served.leases.expired.iter().filter(|expired| self.is_seen(expired));
+        all.extend(seen.map(|expired| (Symptom::LeaseExpired, self.causes_of_expiry(expired))));
+        all.extend(self.mishaps.iter().map(|(at, it)| (Symptom::ConnectionFailed, self.causes.of_mishap(*at, it))));
+        let halts = self.halts.iter().filter(|(index, _)| self.causes.faults[index].episode.kind != FastForward);
+        all.extend(halts.map(|(index, _)| (Symptom::ProgramHalted, vec![*index])));
+        all.retain(|(_, causes)| !causes.is_empty());
+        all
+    }
+
+    fn is_delay(&self, machine: MachineId, wait: Wait, time: Nanos) -> bool {
+        // Without a like wait to compare it with, it must stand out from all sorts.
+        let usual = self.fastest.get(&(machine, wait)).or_else(|| self.fastest.values().max());
+        time >= DELAY_MIN.max(DELAY_FACTOR * usual.copied().unwrap_or(0))
+    }
+
+    /// Returns what faults have done to a call, and which.
+    pub(super) fn symptom_of_call(&self, call: &Call) -> Option<(Symptom, Vec<usize>)> {
+        let machine = call.route.machine;
+        let end = call.end.as_ref().map_or(self.now, |(at, _)| *at);
+        let is_delayed = self.is_delay(machine, Wait::of(&call.request), end - call.at);
+        let is_dropped = matches!(call.end, Some((_, Outcome::Unknown))) && call.status.is_none();
+        let late = if is_dropped { Symptom::CallFailed } else { Symptom::CallDelayed };
+        if let Some(index) = call.struck_by {
+            let symptom = match self.causes.faults[&index].episode.kind {
+                LostReply => call.status.and(Some(Symptom::ReplyLost)),
+                LostRequest => call.status.and(Some(Symptom::RequestLost)),
+                StaleMember => self.missed_by(call).and(Some(Symptom::StaleRead)),
+                // A keepalive that was withheld.
+                _ => is_delayed.then_some(late),
+            };
+            return symptom.map(|symptom| (symptom, vec![index]));
+        }
+        let at_member = |fits: &dyn Fn(&Fault) -> bool| self.causes.at_member(machine, call.at, end, fits);
+        let (symptom, causes) = match call.status {
+            Some(status) if is_outage(status) => (Symptom::CallFailed, at_member(&|_| true)),
+            Some(Status::DiskFull | Status::NoSpace) => {
+                (Symptom::CallFailed, self.causes.anywhere(call.at, end, |it| it.episode.kind == NoSpace))
+            }
+            _ if let Some((revision, _)) = self.missed_by(call) => {
+                // A healthy follower lags, too.
+                let age = call.at.saturating_sub(self.served.revisions[&revision].0);
+                let is_old = self.is_delay(machine, Wait::Event, age);
+                (Symptom::StaleRead, at_member(&|it| it.reach.blocks() || is_old && can_delay(it)))
+            }
+            _ if is_dropped => {
+                let died = at_member(&|it| it.reach == Reach::Stops && it.strikes(machine) && call.has_lost_member);
+                let broken = or_else(died, || self.causes_of_break(call.route.connection, call.at, end));
+                (late, or_else(broken, || if is_delayed { at_member(&can_delay) } else { Vec::new() }))
+            }
+            _ if is_delayed => (late, at_member(&can_delay)),
+            _ => return None,
+        };
+        (!causes.is_empty()).then_some((symptom, causes))
+    }
+
+    /// Returns the revision and key of the first change that a serializable read has missed.
+    pub(super) fn missed_by(&self, call: &Call) -> Option<(Revision, Bytes)> {
+        let seen = call.response()?.header()?.revision;
+        let ranges = serializable_keys(&call.request);
+        if ranges.is_empty() || seen >= call.after {
+            return None;
+        }
+        let mut later = self.served.revisions.range(seen + 1..=call.after).flat_map(|(_, (_, events))| kvs(events));
+        later.find(|kv| ranges.iter().any(|keys| keys.contains(&kv.key))).map(|kv| (kv.mod_revision, kv.key.clone()))
+    }
+
+    /// Returns the faults that have broken a connection between `from` and `to`. The program may notice a little later.
+    fn causes_of_break(&self, connection: u64, from: Nanos, to: Nanos) -> Vec<usize> {
+        let mut near = self.mishaps.iter().filter(|(at, _)| (from..=to.saturating_add(DELAY_MIN)).contains(at));
+        let found = near.find(|(_, it)| it.connection == Some(connection) && it.kind == MishapKind::Broken);
+        found.map(|(at, mishap)| self.causes.of_mishap(*at, mishap)).unwrap_or_default()
+    }
+
+    /// Returns the faults that have ended a watch, if the program got an error, or the watch has missed a change.
+    pub(super) fn causes_of_cut(&self, watch: &Watch) -> Vec<usize> {
+        let Some((at, None)) = watch.broken else { return Vec::new() };
+        if let Some(index) = watch.cut_by {
+            return vec![index];
+        }
+        let machine = watch.route.machine;
+        let causes = self.causes_of_break(watch.route.connection, watch.at, Nanos::MAX);
+        or_else(causes, || match watch.is_refused {
+            true => self.causes.at_member(machine, at, at, |_| true),
+            // A client that closes its watch at a member without a leader has lost nothing by that.
+            false if watch.has_lost_member && self.served.missed(watch, Revision::MAX).next().is_some() => {
+                self.causes.at_member(machine, at, at, |it| it.reach == Reach::Stops && it.strikes(machine))
+            }
+            false => Vec::new(),
+        })
+    }
+
+    /// Returns the fault whose compaction has cancelled a watch.
+    pub(super) fn cause_of_compaction(&self, watch: &Watch) -> Option<usize> {
+        self.compactions.get(&watch.compacted()?).copied()
+    }
+
+    /// Returns from when to when faults have kept changes from a watch that was open, and which faults.
+    pub(super) fn lags(&self, watch: &Watch) -> Vec<(Nanos, Nanos, Vec<usize>)> {
+        let machine = watch.route.machine;
+        let (end, last) = watch.ended.unwrap_or((self.now, self.served.revision()));
+        let causes = |from, to| self.causes.at_member(machine, from, to, can_delay);
+        let mut lags = watch.lags.clone();
+        if watch.is_created && watch.compacted().is_none() && !causes(watch.at, end).is_empty() {
+            lags.extend(self.served.missed(watch, last + 1).next().map(|(at, _)| (at.max(watch.at), end)));
+        }
+        lags.retain(|(from, to)| self.is_delay(machine, Wait::Event, to.saturating_sub(*from)));
+        let with_causes = lags.into_iter().map(|(from, to)| (from, to, causes(from, to)));
+        with_causes.filter(|(.., causes)| !causes.is_empty()).collect()
+    }
+
+    /// Returns whether a watch that was held back was delayed, or has skipped a change meanwhile.
+    pub(super) fn is_felt(&self, hold: &Hold) -> bool {
+        let watch = hold.watcher.map(|id| &self.served.watches[&id]);
+        let has_skipped = watch.is_some_and(|it| self.served.skipped_since_list(it).any(|(at, _)| at > hold.from));
+        hold.to - hold.from >= DELAY_MIN || has_skipped && hold.to > hold.from
+    }
+
+    /// Returns the faults that have made a lease expire.
+    pub(super) fn causes_of_expiry(&self, expired: &Expired) -> Vec<usize> {
+        let Expired { ref lease, at, .. } = *expired;
+        let from = lease.renewed_at;
+        if expired.is_early() {
+            let clocks = || self.causes.anywhere(from, at, |it| it.reach == Reach::Clock);
+            return or_else(Vec::from_iter(lease.aimed_by), clocks);
+        }
+        let has_halted = |(index, client): &&(usize, _)| {
+            let fault = &self.causes.faults[index];
+            let is_holder = lease.is_renewed && Option::is_none_or(*client, |it| lease.clients.contains(&it));
+            fault.overlaps(from, at) && (is_holder || fault.episode.kind == FastForward)
+        };
+        if let Some(index) = lease.withheld_by.or(self.halts.iter().rfind(has_halted).map(|(index, _)| *index)) {
+            return vec![index];
+        }
+        // A lease that is never renewed is meant to expire.
+        if !lease.is_renewed {
+            return Vec::new();
+        }
+        let is_renewal = |call: &&Call| matches!(&call.request, Request::LeaseKeepAlive(it) if it.id == expired.id);
+        let renewals = self.served.calls.values().filter(|call| (from..=at).contains(&call.at)).filter(is_renewal);
+        let of_renewal = renewals.rev().find_map(|call| self.symptom_of_call(call)).map(|(_, causes)| causes);
+        let mishaps = self.mishaps.iter().rev().filter(|(time, _)| (from..=at).contains(time));
+        let own = mishaps.filter(|(_, it)| it.connection.is_none() || lease.clients.contains(&it.client));
+        let mut of_mishaps = own.map(|(time, mishap)| self.causes.of_mishap(*time, mishap));
+        of_renewal.or_else(|| of_mishaps.find(|causes| !causes.is_empty())).unwrap_or_default()
+    }
+}
