@@ -1,7 +1,7 @@
 //! The calls, watches and leases of a user's program as the members served them, and the revisions. The warnings of
 //! `mistakes` and the story of `encounters` both read this model.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -65,6 +65,8 @@ pub(super) struct Watch {
     pub next: Revision,
     /// The revision up to which the program had read these keys before.
     known: Revision,
+    /// Whether it is the first watch of its keys since that read.
+    is_first_since_read: bool,
     pub is_created: bool,
     /// When it ended, and the newest revision then.
     pub ended: Option<(Nanos, Revision)>,
@@ -90,6 +92,8 @@ pub(super) struct Served {
     pub source: Option<(Route, Option<Status>)>,
     /// By the key and the range end of each read, the revision of the latest.
     read_at: BTreeMap<(Bytes, Bytes), Revision>,
+    /// Those that a watch has followed.
+    watched_since_read: BTreeSet<(Bytes, Bytes)>,
 }
 
 impl Call {
@@ -157,7 +161,9 @@ impl Served {
                 if let (Request::Range(range), Outcome::Ok(Response::Range(found))) = (&call.request, &outcome) {
                     let revision =
                         if range.revision > 0 { range.revision } else { found.header.map_or(0, |it| it.revision) };
-                    self.read_at.insert((range.key.clone(), range.range_end.clone()), revision);
+                    let keys = (range.key.clone(), range.range_end.clone());
+                    self.watched_since_read.remove(&keys);
+                    self.read_at.insert(keys, revision);
                 }
                 call.end = Some((now, outcome));
                 call.status = source().1;
@@ -167,8 +173,9 @@ impl Served {
                 let filters = request.filters.clone();
                 let from = request.start_revision;
                 let first = if from > 0 { from } else { after + 1 };
-                let read = self.read_at.get(&(request.key.clone(), request.range_end.clone())).copied();
-                let known = read.unwrap_or(0);
+                let range = (request.key.clone(), request.range_end.clone());
+                let known = self.read_at.get(&range).copied().unwrap_or(0);
+                let is_first_since_read = known > 0 && self.watched_since_read.insert(range);
                 let watch = Watch {
                     at: now,
                     client: *client,
@@ -179,6 +186,7 @@ impl Served {
                     first,
                     next: first,
                     known,
+                    is_first_since_read,
                     is_created: false,
                     ended: None,
                     broken: None,
@@ -290,7 +298,7 @@ impl Watch {
 
     /// Returns whether it began at the newest revision, after the program had read its keys.
     pub fn follows_list(&self) -> bool {
-        self.from == 0 && self.known > 0 && self.is_created
+        self.from == 0 && self.is_first_since_read && self.is_created
     }
 
     /// Returns the compacted revision, if that has cancelled it.
