@@ -4,6 +4,9 @@ mod topology;
 
 pub use topology::Topology;
 
+use detcd_core::NodeStatus;
+use detcd_core::types::NodeId;
+
 use crate::machine::MachineId;
 use crate::prng::{Domain, Position, Prng, below, nth, permille};
 use crate::scenario::FaultKind;
@@ -81,6 +84,25 @@ pub struct Network {
     /// For each link, what the active `loss` and `delay` faults add.
     impairments: Vec<Impairment>,
     hits: Vec<LinkHits>,
+    activities: Vec<Activity>,
+}
+
+/// What the member on a machine does. That decides whether a fault on one of its links can have an effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activity {
+    /// It has no process, so nobody would get a message.
+    Down,
+    /// It follows a leader. Two followers exchange nothing but the keepalives of their connections.
+    Following,
+    /// It leads, campaigns or looks for a leader.
+    Active,
+}
+
+impl Activity {
+    /// Returns the activity of a running member.
+    pub fn of(status: &NodeStatus) -> Activity {
+        if [NodeId(0), status.member].contains(&status.leader) { Activity::Active } else { Activity::Following }
+    }
 }
 
 /// How many messages on a link have met a fault.
@@ -120,6 +142,7 @@ impl Network {
             positions: vec![Position::default(); machines * machines],
             impairments: vec![Impairment::default(); machines * machines],
             hits: vec![LinkHits::default(); machines * machines],
+            activities: vec![Activity::Active; machines],
         }
     }
 
@@ -144,8 +167,10 @@ impl Network {
         let lost = permille(nth(draw, 3), self.odds[link].loss_permille + self.impairments[link].loss_permille);
         let doubled = permille(nth(draw, 4), self.odds[link].duplicate_permille);
         let extra = below(nth(draw, 5), self.impairments[link].delay_ns);
-        self.hits[link].lost += u64::from(lost && !permille(nth(draw, 3), self.odds[link].loss_permille));
-        self.hits[link].delayed += u64::from(extra > 0 && !lost);
+        if self.is_in_use(from, to) && self.cuts[link] == 0 {
+            self.hits[link].lost += u64::from(lost && !permille(nth(draw, 3), self.odds[link].loss_permille));
+            self.hits[link].delayed += u64::from(extra > 0 && !lost);
+        }
         (MessageFate { lost, doubled, delay_ns: self.odds[link].delay_ns(draw) + extra }, position)
     }
 
@@ -199,8 +224,18 @@ impl Network {
     /// Like [`Network::is_cut`], for a message that is on its way. It counts as an effect of the cut.
     pub fn blocks(&mut self, from: MachineId, to: MachineId) -> bool {
         let link = self.link(from, to);
-        self.hits[link].blocked += u64::from(self.cuts[link] > 0);
+        self.hits[link].blocked += u64::from(self.cuts[link] > 0 && self.is_in_use(from, to));
         self.cuts[link] > 0
+    }
+
+    /// Notes what the member on `machine` does now.
+    pub fn set_activity(&mut self, machine: MachineId, activity: Activity) {
+        self.activities.get_mut(machine.place()).into_iter().for_each(|known| *known = activity);
+    }
+
+    fn is_in_use(&self, from: MachineId, to: MachineId) -> bool {
+        let ends = [from, to].map(|machine| self.activities[machine.place()]);
+        ends.contains(&Activity::Active) && !ends.contains(&Activity::Down)
     }
 
     /// Returns how many messages from `from` to `to` have met a fault of this kind.

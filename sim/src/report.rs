@@ -155,13 +155,20 @@ pub struct RunReport {
 impl RunReport {
     /// Like [`RunReport::checked_against`], but also says where the load or the faults differed from `scenario`.
     #[doc(hidden)]
-    pub fn compared_with(mut self, scenario: &Scenario, deviations: Vec<Deviation>) -> RunReport {
+    pub fn compared_with(mut self, scenario: &Scenario, mut deviations: Vec<Deviation>) -> RunReport {
         // A violation cuts the plan short, and so does the shrinker.
         let has_whole_plan = self.verdict == Verdict::Ok && scenario.only.is_none();
         self = self.checked_against(&scenario.expect);
         for step in self.impact.steps.iter().filter(|step| step.is_unexpected_error) {
-            self.warnings
-                .push(format!("line {}: `{}` has no `expect`, and got \"{}\"", step.line, step.step, step.result));
+            let text = format!("line {}: `{}` has no `expect`, and got \"{}\"", step.line, step.step, step.result);
+            // A change of the cluster that was refused is like a fault without an effect.
+            match scenario.commands().position(|(it, command)| it.text() == step.step && command.changes_cluster()) {
+                Some(index) if has_whole_plan => {
+                    let template = scenario.faults.as_ref().map_or(0, Vec::len) + index;
+                    deviations.push(Deviation { template, text, is_omission: true });
+                }
+                _ => self.warnings.push(text),
+            }
         }
         if has_whole_plan {
             self.add_deviations(scenario, deviations);

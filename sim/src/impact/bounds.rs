@@ -1,5 +1,6 @@
 //! Judges an impact by the upper bounds of `[expect]`.
 
+use super::tally::Class;
 use super::{Impact, Percentiles};
 use crate::scenario::Expect;
 
@@ -55,7 +56,36 @@ impl Impact {
             ),
         ];
         let untested = bounds.into_iter().filter(|(_, bound, is_untested, _)| bound.is_some() && *is_untested);
-        untested.map(|(name, .., why)| format!("`{name}` is untested, because {why}")).collect()
+        let reasons = Vec::from_iter(untested.map(|(name, .., why)| (name, why)));
+        let reasons = if reasons.is_empty() { self.unsampled(expect) } else { reasons };
+        reasons.into_iter().map(|(name, why)| format!("`{name}` is untested, because {why}")).collect()
+    }
+
+    /// Returns the bounds for which the clients made operations, but too few during the faults.
+    fn unsampled(&self, expect: &Expect) -> Vec<(&'static str, &'static str)> {
+        const WRITES: (Option<Class>, &str) = (Some(Class::Write), "too few writes were due during the faults");
+        const READS: (Option<Class>, &str) = (Some(Class::Read), "too few reads were due during the faults");
+        const ALL: (Option<Class>, &str) = (None, "too few operations were due during the faults");
+        let bounds = [
+            ("write_outage_ms_max", expect.write_outage_ms_max, true, WRITES),
+            ("read_outage_ms_max", expect.read_outage_ms_max, true, READS),
+            ("write_p99_ms_max", expect.write_p99_ms_max, false, WRITES),
+            ("read_p99_ms_max", expect.read_p99_ms_max, false, READS),
+            ("watch_lag_p99_ms_max", expect.watch_lag_p99_ms_max, false, WRITES),
+            ("failed_max", expect.failed_max, false, ALL),
+            ("indeterminate_max", expect.indeterminate_max, false, ALL),
+            ("unsent_max", expect.unsent_max, false, ALL),
+        ];
+        let mut reasons = Vec::new();
+        for (name, bound, is_of_outage, (class, why)) in bounds {
+            if bound.is_some() && self.sampling.misses_faults(class, if is_of_outage { bound } else { None }) {
+                reasons.push((name, why));
+            }
+        }
+        if expect.leases_lost_max.is_some() && self.sampling.lacks_keepalives {
+            reasons.push(("leases_lost_max", "no lease was kept alive after a fault had begun"));
+        }
+        reasons
     }
 }
 

@@ -10,13 +10,14 @@ use detcd_core::types::Revision;
 use super::outages::{Background, Fault};
 use super::overview::{Collector, Outage, Sample};
 use super::recovery::Recoveries;
+use super::sampling::DueTimes;
 use super::tally::{Class, End, Tally};
 use super::{Impact, StepResult};
 use crate::facts::Facts;
 use crate::history::{HistoryEvent, MS, Nanos, OpId, Outcome, PROBES, WatcherId};
 use crate::machine::MachineId;
 use crate::plan::Plan;
-use crate::scenario::FaultKind;
+use crate::scenario::{FaultKind, FaultSpec};
 use crate::sorted::{SortedMap, SortedSet};
 use crate::workload::{OpKind, PlannedOp};
 
@@ -40,6 +41,9 @@ pub struct Meter {
     recoveries: [Recoveries; 2],
     /// When the runner has ended the remaining faults. A later success does not show that the cluster survives them.
     healed_at: Option<Nanos>,
+    /// Whether the author has chosen the times of all faults.
+    has_timed_faults: bool,
+    due_times: DueTimes,
     committed_at: SortedMap<Revision, Nanos>,
     watchers: SortedMap<WatcherId, Due>,
     leases: SortedMap<i64, Lease>,
@@ -191,6 +195,8 @@ impl Meter {
     pub fn finish_plan(mut self, now: Nanos, plan: &Plan, is_assigned: impl Fn(&PlannedOp) -> bool) -> Impact {
         self.tallies.all.counts.warmup_ms = plan.script.begins_at / MS;
         let load_end = plan.heal_at.min(now);
+        let is_timed = |spec: &FaultSpec| spec.per_minute.is_none() && spec.when.is_none();
+        self.has_timed_faults = plan.has_exact_faults && plan.templates.iter().all(is_timed);
         self.healed_at = (!plan.ops.is_empty()).then_some(plan.heal_at);
         for op in plan.ops.iter().take_while(|op| op.at <= now).filter(|op| is_assigned(op)) {
             let end = match op.kind {
@@ -280,6 +286,7 @@ impl Meter {
             }
             Request::LeaseKeepAlive(request) => {
                 self.leases.entry(request.id).and_modify(|lease| lease.is_wanted |= at < lease.valid_until);
+                self.due_times.add_keepalive(due.at);
                 call.renews = Some(request.id);
             }
             Request::LeaseRevoke(request) => self.leases.entry(request.id).or_default().is_revoked = true,
@@ -363,16 +370,18 @@ impl Meter {
     }
 
     fn add(&mut self, due: Due, class: Option<Class>, at: Nanos, end: End) {
+        self.due_times.add(class, due.at);
         if let Some(collector) = &mut self.collector {
             collector.operation(class, due.at, at, end);
         }
         self.tallies.of(due).for_each(|tally| tally.add(class, due.at, at, end, &self.background));
     }
 
-    /// Faults at random times often strike just before the end, so one recovery is enough unless there are steps.
+    /// Faults at random times often strike just before the end, so one recovery is enough for those.
     fn misses_recovery(&self, class: Class) -> bool {
         let starts = self.background.faults.values().map(|fault| fault.start);
-        let decisive_start = if self.tallies.all.counts.steps.is_empty() { starts.min() } else { starts.max() };
+        let is_scripted = self.has_timed_faults || !self.tallies.all.counts.steps.is_empty();
+        let decisive_start = if is_scripted { starts.max() } else { starts.min() };
         let deadline = self.healed_at.unwrap_or(Nanos::MAX);
         decisive_start.is_some_and(|start| !self.recoveries[class as usize].has_recovered(start, deadline))
     }
@@ -414,7 +423,8 @@ impl Meter {
         let of_region = |tally: Tally| Impact { warmup_ms, ..tally.finish(now, &self.background) };
         let regions = self.tallies.regions.into_iter().map(|(name, tally)| (name, of_region(tally))).collect();
         let all = self.tallies.all.finish(now, &self.background);
-        Impact { regions, overview, ends_before_recovery, is_unrecovered, ..all }
+        let sampling = self.due_times.finish(&self.background, self.healed_at.unwrap_or(now).min(now));
+        Impact { regions, overview, ends_before_recovery, is_unrecovered, sampling, ..all }
     }
 }
 

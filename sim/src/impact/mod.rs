@@ -7,6 +7,7 @@ mod outages;
 #[doc(hidden)]
 pub mod overview;
 mod recovery;
+mod sampling;
 mod tally;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,8 @@ pub(crate) use self::bounds::first_excess;
 pub use self::meter::Due;
 pub use self::meter::Meter;
 use self::overview::{Overview, file_time};
+#[doc(hidden)]
+pub use self::sampling::Sampling;
 
 /// What the clients of a run experienced.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,13 +82,17 @@ pub struct Impact {
     #[doc(hidden)]
     #[serde(skip)]
     pub overview: Option<Box<Overview>>,
-    /// Whether no read or write succeeded that was due after the first fault had begun, or with steps, the last one.
+    /// Whether no read or write succeeded that was due after the last fault had begun, or the first random one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ends_before_recovery: bool,
     /// The same for writes alone, and for linearizable reads. With steps, it is also set if their last outage is open.
     #[doc(hidden)]
     #[serde(skip)]
     pub is_unrecovered: [bool; 2],
+    /// Whether operations were due during the faults.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub sampling: Sampling,
 }
 
 /// What a step of the scenario has done.

@@ -319,6 +319,12 @@ impl Scenario {
         of_entries.chain(of_steps).collect()
     }
 
+    /// Returns whether the scenario's author has written a fault of this kind, rather than a swarm having drawn it.
+    #[doc(hidden)]
+    pub fn asks_for(&self, kind: FaultKind) -> bool {
+        self.phases.exact_faults.unwrap_or(self.only.is_none() && !self.swarm) && self.written_kinds().contains(&kind)
+    }
+
     /// Returns whether a run should have a fault, even if its seed draws none.
     pub(crate) fn expects_faults(&self) -> bool {
         match &self.only {

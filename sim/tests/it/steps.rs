@@ -182,3 +182,22 @@ fn a_watch_that_requires_a_leader_ends_without_one() {
         assert_eq!((report.verdict.violation(), report.impact.steps.len()), (None, scenario.steps.len()));
     }
 }
+
+#[test]
+fn a_bound_is_untested_if_the_clients_were_idle_during_the_fault_or_the_change_was_refused() {
+    for (steps, bound, expected) in [
+        ("'rate 0', 'kill all for 5s', 'sleep 6s', 'rate 10'", "write_outage_max = '3s'", "too few writes"),
+        ("'rate 0', 'kill all for 5s', 'sleep 6s', 'rate 10'", "failed_max = 0", "too few operations"),
+        (
+            "'lease grant 9 --id 7', 'lease keep-alive 7 --once', 'kill m1 for 1s'",
+            "leases_lost_max = 0",
+            "after a fault",
+        ),
+        ("'member remove follower'", "write_outage_max = '3s'", "unhealthy cluster"),
+        ("'stop m2', 'isolate m2 for 1s'", "write_outage_max = '3s'", "step 2 (`isolate`) had no effect"),
+    ] {
+        let text = format!("nodes = 3\nsteps = [{steps}, 'sleep 3s']\nexpect.{bound}");
+        let why = detcd_sim::run(&scenario(&text), 1, &Default::default()).why_inconclusive();
+        assert!(why.as_ref().is_some_and(|why| why.contains(expected)), "{steps}: {why:?}");
+    }
+}

@@ -105,8 +105,14 @@ impl Outcome {
         account.deviations.retain(|deviation| !setup.left_out_faults.contains(&deviation.template));
         let mut run = run.compared_with(&scenario, account.deviations);
         let has_all_faults = setup.left_out_faults.is_empty();
-        if !has_all_faults && scenario.expect.upper_bounds() != Default::default() {
-            run.untested.push("the bounds are untested, because faults were left out".into());
+        if scenario.expect.upper_bounds() != Default::default() {
+            let is_of_checks =
+                |name: &&String| ["workload.", "expect.", "drills"].iter().any(|it| name.starts_with(it));
+            if !has_all_faults {
+                run.untested.push("the bounds are untested, because faults were left out".into());
+            } else if let Some(name) = setup.left_out.iter().find(|name| !is_of_checks(name)) {
+                run.untested.push(format!("the bounds are untested, because {name} was left out"));
+            }
         }
         history.ending = history.ending.or(ending_of(&run));
         let checked = history.checked.clone();
@@ -116,7 +122,8 @@ impl Outcome {
         run.tested.untested_bounds.clone_from(&run.untested);
         if !has_all_faults {
             // The minima are for the whole scenario.
-            run.tested.shortfalls.clear();
+            let waived = std::mem::take(&mut run.tested.shortfalls);
+            run.tested.unmet.extend(waived.into_iter().map(|what| format!("a minimum of [expect], with {what}")));
         }
         let unchecked = (checked.exit_status() == EXIT_NOT_JUDGED).then(|| checked.detail.clone().unwrap_or_default());
         let has_passed = ending.is_none() && !is_interrupted;

@@ -16,6 +16,7 @@ use detcd_sim::history::Nanos;
 use detcd_sim::impact::overview::Sample;
 use detcd_sim::impact::{Due, StepResult};
 use detcd_sim::machine::{MachineId, PerMachine};
+use detcd_sim::network::Activity;
 use detcd_sim::plan::{Plan, Throttle};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -178,6 +179,8 @@ impl World {
         let change = self.servers.borrow_mut().reconcile(machine);
         let Some(change) = change.unwrap_or_else(|error| Some(Change::Failed(error.to_string()))) else { return };
         self.statuses.borrow_mut().remove(&machine);
+        let activity = if matches!(change, Change::Started) { Activity::Active } else { Activity::Down };
+        self.relays.network.borrow_mut().set_activity(machine, activity);
         let id = self.all_ids()[machine];
         self.log.append(match change {
             Change::Started => What::Cluster(ClusterEvent::Started(id)),
@@ -213,6 +216,8 @@ impl World {
                 self.servers.borrow_mut().joining.remove(&machine);
                 let term = status.raft_term;
                 let leader = status.leader;
+                let activity = if [0, member].contains(&leader) { Activity::Active } else { Activity::Following };
+                self.relays.network.borrow_mut().set_activity(machine, activity);
                 if self.statuses.borrow_mut().insert(machine, (term, leader)) != Some((term, leader)) {
                     self.log.append(What::Cluster(ClusterEvent::Status { member, term, leader }));
                 }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use detcd_sim::Scenario;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{Choice, Prng, below, nth, permille};
-use detcd_sim::scenario::{Load, ServerSpec, Span};
+use detcd_sim::scenario::{FaultKind, Load, ServerSpec, Span};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
@@ -63,6 +63,9 @@ impl Settings {
             spec.short_io_permille = Span::fixed(0);
             spec.socket_buffer_bytes = Span::fixed(1 << 20);
             spec.interrupted_starts_permille = 0;
+        }
+        if spec.tls_permille > 0 && scenario.asks_for(FaultKind::CertificateExpiry) {
+            spec.tls_permille = 1_000;
         }
         let has = |number, odds: u32| !is_for_program && permille(nth(draw, number), odds.into());
         let pick = |number, span: Span| span.pick(nth(draw, number));

@@ -44,11 +44,12 @@ macro_rules! kinds {
     };
 }
 
-const BLOCKED: &str = "a message meets a link that it cuts";
+const BLOCKED: &str = "it stops a message between running members, unless both follow a leader";
 const STOPPED: &str = "a running member stops";
 const CORRUPTED: &str = "data on the disk is damaged";
 const CLOCK_OFF: &str = "the clock of a running member is wrong";
 const BROKEN: &str = "a connection breaks";
+const LOOKED_UP: &str = "the member looks up a peer to which it has no connection";
 const EXPIRED: &str = "the program learns that its lease has expired";
 
 // New kinds go at the end, because the position of a kind enters random draws.
@@ -131,12 +132,13 @@ kinds! {
     /// Like `connection-reset`, but all later packets are dropped, as if a NAT had lost its state.
     ConnectionVanish = "connection-vanish": Connections, Member, Healable, Permille(1..=1_000), &[], Server, BROKEN;
     /// The member's name lookups take `strength` ms.
-    SlowDns = "slow-dns": Names, Member, Healable, Millis(1..=60_000), &[], Server, "a lookup is delayed";
+    SlowDns = "slow-dns": Names, Member, Healable, Millis(1..=60_000), &[], Server, LOOKED_UP;
     /// The member's lookups of other members return the address of a wrong member.
-    WrongDns = "wrong-dns": Names, Member, Healable, Unscaled, DNS_ERRORS, Server, "a lookup goes wrong";
+    WrongDns = "wrong-dns": Names, Member, Healable, Unscaled, DNS_ERRORS, Server, LOOKED_UP;
     /// The member's host is lost, and comes back at a new IP address when the fault ends.
     NewAddress = "new-address": Process, Member, Healable, Unscaled, &[], Server, STOPPED;
-    /// The member's certificate expires, and is renewed when the fault ends. It needs TLS.
+    /// The member's certificate expires, and is renewed when the fault ends. A scenario with this fault has TLS,
+    /// unless `server.tls_permille` is 0.
     CertificateExpiry = "certificate-expiry":
         Certificate, Member, Healable, Unscaled, &[], Server, "a connection begins with the expired certificate";
     /// The leader transfers its leadership to another member of `place`.

@@ -145,6 +145,15 @@ impl Command {
         )
     }
 
+    /// Returns whether it is an operator's request that changes the members, the leader, the alarms or the history.
+    pub fn changes_cluster(&self) -> bool {
+        use Command::{About, Add, Disarm, Send, SendToAll};
+        match self {
+            Send(request) | SendToAll(request) => matches!(request, Request::Compact(_) | Request::Defragment(_)),
+            _ => matches!(self, About(..) | Add { .. } | Disarm),
+        }
+    }
+
     /// Returns the members that it names.
     pub fn places(&self) -> Vec<&FaultTarget> {
         match self {

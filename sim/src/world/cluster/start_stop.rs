@@ -9,6 +9,7 @@ use crate::clock::Clock;
 use crate::history::MS;
 use crate::machine::MachineId;
 use crate::mark::Mark;
+use crate::network::Activity;
 use crate::observe::{IoEvent, Observation, Task};
 use crate::prng::{Domain, below, nth};
 use crate::scenario::FaultKind;
@@ -39,9 +40,6 @@ impl World<'_> {
         host.process.boot += 1;
         let draw = self.run.prng.draw(Domain::Node, &[machine.word(), u64::from(host.process.boot), 1]);
         let rate_ppm = host.clock.rate_ppm();
-        if rate_ppm != self.run.plan.clock_ppm[machine] {
-            host.hits.record(FaultKind::ClockSkew);
-        }
         // The origin of a monotonic clock is arbitrary.
         host.clock = Clock::new(self.run.now(), below(draw, 1_000_000 * MS), rate_ppm);
         let mut config = self.run.plan.nodes[machine].clone();
@@ -66,6 +64,7 @@ impl World<'_> {
         match catch_unwind(AssertUnwindSafe(open)) {
             Ok(node) => {
                 self.cluster[machine].process.node = Some(node);
+                self.cluster.network.set_activity(machine, Activity::Active);
                 self.start_archiver(machine, nth(draw, 2));
                 self.stepped(machine, &mut out);
                 self.cluster.hint_peers(&mut self.run, machine, true);
@@ -94,6 +93,7 @@ impl World<'_> {
         }
         self.run.record.say(|| format!("{machine} {}", if death == Death::Power { "loses power" } else { "exits" }));
         self.break_connections(machine, death == Death::Process);
+        self.cluster.network.set_activity(machine, Activity::Down);
         let host = &mut self.cluster[machine];
         let (status, view) =
             (host.process.status, host.process.node.as_ref().map(|node| node.view()).unwrap_or_default());

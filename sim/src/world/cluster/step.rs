@@ -17,12 +17,14 @@ use crate::disk::{Durable, WalReader};
 use crate::facts::Io;
 use crate::machine::MachineId;
 use crate::mark::Mark;
+use crate::network::Activity;
 use crate::observe::{
     DecodedFrame, Delay, IoEvent, KernelEvent, Notes, Novelty, Observation, PeerFrame, StepEnd, StepInput, StepOutput,
     Task,
 };
 use crate::prng::{Domain, below, nth, permille};
 use crate::report::MessageKey;
+use crate::scenario::FaultKind;
 use crate::tag;
 use crate::world::World;
 use crate::world::event::{Answer, Departure, DiskAnswer, Event, Frame, PendingRead};
@@ -91,6 +93,9 @@ impl World<'_> {
         let host = &mut self.cluster.hosts[machine];
         let Some(node) = host.process.node.as_mut() else { return };
         let local = host.clock.local(self.run.now());
+        if host.clock.rate_ppm() != self.run.plan.clock_ppm[machine] {
+            host.hits.record(FaultKind::ClockSkew);
+        }
         let mut out = std::mem::take(&mut self.outputs);
         out.clear();
         self.run.record.say(|| describe::input(&input, &self.cluster.members));
@@ -191,6 +196,7 @@ impl World<'_> {
     /// Updates the kernel's state after a step that changed the member.
     fn changed(&mut self, machine: MachineId, notes: Notes<'_>, status: &NodeStatus, view: &StoreView) {
         self.retire_keys(machine, status.encryption);
+        self.cluster.network.set_activity(machine, Activity::of(status));
         self.plan_probe(machine, status);
         self.note_cluster_version(view.version());
         let host = &mut self.cluster[machine];

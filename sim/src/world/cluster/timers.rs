@@ -52,9 +52,6 @@ impl Cluster {
     pub fn set_clock_rate(&mut self, run: &mut Run<'_>, machine: MachineId, rate_ppm: u64) {
         let host = &mut self[machine];
         host.clock.set_rate(run.now(), rate_ppm);
-        if host.is_up() && rate_ppm != run.plan.clock_ppm[machine] {
-            host.hits.record(FaultKind::ClockSkew);
-        }
         host.wakeups.reschedule();
         self.plan_wakeup(run, machine);
     }

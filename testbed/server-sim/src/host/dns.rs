@@ -17,13 +17,13 @@ const DEAD_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 9, 9, 9);
 
 impl Process {
     /// Adds the latency of a lookup to the running task's call. Returns the variant of an active `wrong-dns` fault, if
-    /// any.
-    fn look_up(&self) -> Option<Variant> {
+    /// any. A fault has an effect only on a lookup that `is_needed`.
+    fn look_up(&self, is_needed: bool) -> Option<Variant> {
         let now = self.world.now();
         self.on_machine(|machine| {
             let delay_ns: u64 = machine.dns_delays.iter().sum();
             machine.volume.block(delay_ns);
-            if delay_ns > 0 {
+            if delay_ns > 0 && is_needed {
                 machine.hits.record(FaultKind::SlowDns);
             }
             machine.looks_up_until = machine.looks_up_until.max(now + delay_ns);
@@ -45,12 +45,15 @@ impl Process {
 
 impl NameService for Process {
     fn addresses(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
-        let (error, count) = (self.look_up(), self.world.plan.nodes.count());
-        let Some(named) = MachineId::first(count).find(|machine| host_name(*machine) == host) else {
-            return Ok(Vec::new());
-        };
+        let count = self.world.plan.nodes.count();
+        let named = MachineId::first(count).find(|machine| host_name(*machine) == host);
+        // The lookups for a peer to which the member has a connection are only those of the prober.
+        let own = self.owner.machine;
+        let is_needed = named.is_some_and(|named| named != own && !self.world.lock().tcp.has_dialled(own, named));
+        let error = self.look_up(is_needed);
+        let Some(named) = named else { return Ok(Vec::new()) };
         let error = if named == self.owner.machine { None } else { error };
-        if error.is_some() {
+        if error.is_some() && is_needed {
             self.on_machine(|machine| machine.hits.record(FaultKind::WrongDns));
         }
         let machine = match error {
@@ -65,12 +68,12 @@ impl NameService for Process {
     }
 
     fn names(&self, address: IpAddr) -> io::Result<Vec<String>> {
-        self.look_up();
+        self.look_up(false);
         Ok(self.world.lock().tcp.machine_at(address).map(host_name).into_iter().collect())
     }
 
     fn services(&self, name: &str) -> io::Result<Vec<Srv>> {
-        self.look_up();
+        self.look_up(false);
         let ssl = if self.world.settings.has_tls { "-ssl" } else { "" };
         let record = |machine| Srv { priority: 0, target: host_name(machine), port: PEER_PORT };
         let suffix = srv_name(&self.world).map(|name| format!("-{name}")).unwrap_or_default();

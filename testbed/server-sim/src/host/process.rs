@@ -16,6 +16,7 @@ use detcd_core::{Input, Instant, NodeConfig};
 use detcd_sim::check::{Source, ViolationKind};
 use detcd_sim::finding;
 use detcd_sim::machine::MachineId;
+use detcd_sim::network::Activity;
 use detcd_sim::prng::{Domain, below, nth, permille};
 use detcd_sim::scenario::{FaultKind, Load};
 use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture};
@@ -68,6 +69,7 @@ impl Process {
         (host.environment, host.disk_audit, host.has_heard) = (process.this.clone(), DiskAudit::default(), false);
         (host.cpu_debt, host.memory) = Default::default();
         state.tcp.power_on(machine);
+        state.tcp.network.set_activity(machine, Activity::Active);
         process
     }
 
@@ -322,6 +324,7 @@ impl Environment for Process {
             self.on_machine(|machine| machine.clock.step(self.world.now(), took));
         }
         let Some(previous) = self.on_machine(|machine| machine.status.replace(**status)) else { return };
+        self.world.lock().tcp.network.set_activity(self.owner.machine, Activity::of(status));
         // The status of a node that has halted has no ID.
         self.audit_effects(previous.map_or(status.member, |it| it.member.max(status.member)), &outputs.effects);
         self.on_machine(|machine| machine.record_step(status, view));

@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use detcd_sim::faults::{Episode, Hits};
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::{MachineId, PerMachine};
-use detcd_sim::network::{Network, RTO_NS as RTO, Topology};
+use detcd_sim::network::{Activity, Network, RTO_NS as RTO, Topology};
 use detcd_sim::plan::Plan;
 use detcd_sim::prng::{Domain, Prng, below, nth, permille};
 use detcd_sim::scenario::FaultKind;
@@ -317,6 +317,12 @@ impl Tcp {
         self.buffer_bytes.saturating_sub(ends[side].unacknowledged_bytes + ends[1 - side].received.len())
     }
 
+    /// Returns whether `from` has a working connection that it has dialled to `to`.
+    pub(super) fn has_dialled(&self, from: MachineId, to: MachineId) -> bool {
+        let is_open = |end: &End, machine| end.site == Some(machine) && end.state == EndState::Open && !end.has_eof;
+        self.connections.values().any(|it| is_open(&it.ends[0], from) && is_open(&it.ends[1], to) && self.carries(it))
+    }
+
     /// Returns the connections from the clients' host to the client port of `machine`.
     pub fn of_clients(&self, machine: MachineId) -> impl Iterator<Item = &Connection> {
         let sites = [None, Some(machine)];
@@ -361,6 +367,7 @@ impl Tcp {
     /// Closes all sockets of a machine's process.
     pub fn close_all(&mut self, machine: MachineId, death: Death, now: Nanos) {
         self.listeners.retain(|(owner, _), _| *owner != machine);
+        self.network.set_activity(machine, Activity::Down);
         self.hosts[machine].is_powered &= death != Death::PowerLoss;
         let all = self.connections.iter().flat_map(|(number, it)| (0..2).map(move |side| ((*number, side), it)));
         let own: Vec<EndId> =

@@ -14,12 +14,10 @@ pub struct Case {
     pub status: i32,
     /// Further knobs, each after a comma.
     pub knobs: &'static str,
-    /// The fields of `[server]`.
-    pub server: &'static str,
 }
 
-fn case(steps: &[&'static str], seen: &'static str) -> Case {
-    Case { steps: steps.to_vec(), seen, is_sorted: false, status: 0, knobs: "", server: "" }
+pub fn case(steps: &[&'static str], seen: &'static str) -> Case {
+    Case { steps: steps.to_vec(), seen, is_sorted: false, status: 0, knobs: "" }
 }
 
 /// Returns the cases of a kind. Those for programs have none: `testbed/server-sim/tests/` has their tests.
@@ -77,7 +75,7 @@ pub fn of(kind: FaultKind) -> Vec<Case> {
         WrongDns => vec![case(&["wrong-dns m3 for 1s", REDIAL], "www")],
         NewAddress => vec![case(&["new-address m3"], "wwt")],
         CertificateExpiry => {
-            vec![Case { server: "tls_permille = 1000", ..case(&["certificate-expiry m3 for 1s", REDIAL], "www") }]
+            vec![case(&["certificate-expiry m3 for 1s", REDIAL], "www")]
         }
         LeaderChange | LostReply | LostRequest | WatchCut | WatchCompact | WithheldKeepalives | StaleMember
         | FastForward | LeaseExpiry | ProgramPause | ProgramCrash => Vec::new(),

@@ -41,7 +41,7 @@ fn scenario(case: &Case, rest: &str) -> String {
 /// Returns the exit status and the result of a run.
 fn run(level: Level, case: &Case, rest: &str) -> (Option<i32>, Value) {
     let directory = tempdir().expect("a directory");
-    let server = if level == Level::Server { format!("server = {{ {} }}", case.server) } else { String::new() };
+    let server = if level == Level::Server { "server = {}" } else { "" };
     fs::write(directory.path().join("case.toml"), scenario(case, &format!("{server}\n{rest}"))).expect("written");
     let mut command =
         Command::new(launch::programs(&["detcd-sim", "detcd-server-sim", "detcd-real"]).join("detcd-sim"));
@@ -113,6 +113,17 @@ fn no_inert_fault_counts(level: Level) {
         let is_inconclusive = status == Some(4) && result["inconclusive"] == "no fault had an effect";
         (!is_inconclusive).then(|| format!("status {status:?}, faults {}, {}", result["faults"], result["detail"]))
     });
+}
+
+/// Whole servers keep their connections alive, which is no effect.
+#[test]
+fn a_cut_between_two_followers_is_inconclusive_at_every_level() {
+    let has_real = !etcd::lacks_linux("`detcd-sim real`");
+    for level in [Level::Core, Level::Server].into_iter().chain(has_real.then_some(Level::Real)) {
+        // On a busy machine, real members may hold an election meanwhile.
+        let is_inconclusive = |_| run(level, &cases::case(&["isolate m2 from m3"], "www"), "").0 == Some(4);
+        assert!((0..3).any(is_inconclusive), "{level:?}");
+    }
 }
 
 #[test]

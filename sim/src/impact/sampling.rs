@@ -1,0 +1,71 @@
+//! Finds out whether the clients made operations during the faults. A bound says nothing about a fault without any.
+
+use super::outages::Background;
+use super::tally::Class;
+use crate::history::{MS, Nanos};
+
+/// An operation that is due this soon after the start of a fault always counts as made during it.
+const WINDOW_MS_MIN: u64 = 1_000;
+
+/// When the operations of a run were due.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DueTimes {
+    /// Those of writes, of linearizable reads, and of all operations.
+    by_class: [Vec<Nanos>; 3],
+    last_keepalive: Option<Nanos>,
+}
+
+/// How soon after the start of each fault the clients made operations.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sampling {
+    faults: Vec<SampledFault>,
+    /// Whether all keepalives were due before the first fault.
+    pub(super) lacks_keepalives: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct SampledFault {
+    duration_ms: u64,
+    /// For each list of [`DueTimes`], the time until the next operation, or else until the end of the load.
+    waits_ms: [u64; 3],
+}
+
+const ALL: usize = 2;
+
+impl DueTimes {
+    pub fn add(&mut self, class: Option<Class>, due_at: Nanos) {
+        class.into_iter().for_each(|class| self.by_class[class as usize].push(due_at));
+        self.by_class[ALL].push(due_at);
+    }
+
+    pub fn add_keepalive(&mut self, due_at: Nanos) {
+        self.last_keepalive = self.last_keepalive.max(Some(due_at));
+    }
+
+    pub fn finish(mut self, background: &Background, load_end: Nanos) -> Sampling {
+        self.by_class.iter_mut().for_each(|times| times.sort_unstable());
+        let wait_ms = |times: &Vec<Nanos>, start: Nanos| {
+            let next = times.get(times.partition_point(|at| *at < start));
+            next.unwrap_or(&load_end).saturating_sub(start) / MS
+        };
+        let faults = background.faults.values().map(|fault| SampledFault {
+            duration_ms: fault.end.unwrap_or(load_end).saturating_sub(fault.start) / MS,
+            waits_ms: self.by_class.each_ref().map(|times| wait_ms(times, fault.start)),
+        });
+        let first_start = background.faults.values().map(|fault| fault.start).min();
+        Sampling { faults: faults.collect(), lacks_keepalives: self.last_keepalive < first_start }
+    }
+}
+
+impl Sampling {
+    /// Returns whether at least half of the faults had no operation of this class, or of any. For a bound on the
+    /// outage, an operation has to be due within half of it. Otherwise, any time during the fault will do.
+    pub(super) fn misses_faults(&self, class: Option<Class>, outage_ms_max: Option<u64>) -> bool {
+        let is_missed = |fault: &&SampledFault| {
+            let window_ms = outage_ms_max.map_or(fault.duration_ms.saturating_sub(1), |bound| bound / 2);
+            fault.waits_ms[class.map_or(ALL, |class| class as usize)] > window_ms.max(WINDOW_MS_MIN)
+        };
+        let missed = self.faults.iter().filter(is_missed).count();
+        missed > 0 && 2 * missed >= self.faults.len()
+    }
+}
