@@ -6,6 +6,7 @@
 //! * No fault has left a trace: a stale member list entry, a NOMEMORY alarm, files under an old key, a spare segment.
 //! * The cluster has the version that its members support and an incarnation ID, and each member a directory ID.
 //! * A probe has succeeded at each voter, and no client waits for anything.
+//! * The archive has caught up, if the run has one and the cluster has an incarnation ID.
 //!
 //! A run ends once that has held for a while. If it does not hold at the deadline, the run fails, unless corrupt disks
 //! have cost the quorum.
@@ -76,6 +77,7 @@ impl Convergence {
             if now >= *self.settled_since.get_or_insert(now) + SETTLED_NS {
                 let lacking = survey.listed.iter().filter(|machine| had_no_space_for_id(&survey.hosts[**machine]));
                 self.excuses.add(Excuse::DirectoryIdOnFullDisk, lacking.count() as u64);
+                self.excuses.count_if(archive_waits_for_id(survey), Excuse::ArchiveWithoutIncarnationId);
                 self.ending = Some(Ending::Converged);
             }
             return Ok(());
@@ -129,6 +131,10 @@ impl Convergence {
             let flaw = lasting_damage(host).or_else(|| self.missing_identity(survey, host).map(String::from));
             flaw.map_or(Ok(()), |flaw| Err(Finding::from(flaw).by(machine)))
         })?;
+        // `missing_identity` has checked that the cluster may lack the ID.
+        if archive_waits_for_id(survey) {
+            return Ok(());
+        }
         survey.pending.map_or(Ok(()), |pending| Err(describe_pending(pending)))
     }
 
@@ -150,7 +156,7 @@ impl Convergence {
             return Some("has a lower cluster version than the members support");
         } else if view.version() == 1 {
             return None;
-        } else if is_complete && view.founding() == 0 {
+        } else if (is_complete || view.binds()) && view.founding() == 0 {
             return Some("has no cluster incarnation ID");
         }
         if had_no_space_for_id(host) {
@@ -196,6 +202,12 @@ impl Convergence {
 /// Returns whether a member does without an ID file, as it may if its own disk had no space for that.
 fn had_no_space_for_id(host: &HostState<'_>) -> bool {
     host.drive.met.refusals > 0 && host.drive.disk.directory_id() == 0
+}
+
+/// Returns whether only the archive is pending, and no member has the cluster incarnation ID that names its directory.
+fn archive_waits_for_id(survey: &Survey<'_>) -> bool {
+    let mut views = survey.hosts.iter().flat_map(|host| &host.view);
+    matches!(survey.pending, Some(Pending::Archive(_))) && views.all(|view| view.founding() == 0)
 }
 
 fn newest_leader<'a>(hosts: impl Iterator<Item = &'a HostState<'a>>) -> Option<&'a HostState<'a>> {

@@ -54,6 +54,9 @@ excuses! {
     Skips DirectoryIdOnFullDisk = "convergence: full disk",
     /// An initial member that starts late does not count towards a quorum until it is bound or has published itself.
     Excuses LateStarter = "convergence: late starter",
+    /// Nothing has to be archived while no member has a cluster incarnation ID. The cluster may lack one only at
+    /// cluster version 1, or below version 6 while a member is absent.
+    Excuses ArchiveWithoutIncarnationId = "convergence: no incarnation ID",
 
     /// A copy of an entry still counts if it was in the WAL when that disk was corrupted or wiped.
     Excuses DamagedCopyCounts = "durability: damaged copy",

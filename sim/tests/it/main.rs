@@ -1,5 +1,6 @@
 //! Integration tests of the simulator, through its public API.
 
+mod archive;
 mod clients;
 mod damage;
 mod faults;
