@@ -142,7 +142,7 @@ impl Network {
             positions: vec![Position::default(); machines * machines],
             impairments: vec![Impairment::default(); machines * machines],
             hits: vec![LinkHits::default(); machines * machines],
-            activities: vec![Activity::Active; machines],
+            activities: vec![Activity::Down; machines],
         }
     }
 

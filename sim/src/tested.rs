@@ -1,5 +1,8 @@
 //! The one rule that says whether a run without a violation has tested anything. Every runner uses it.
 
+/// The reason why a run is inconclusive if it has met none of its faults.
+pub const NO_EFFECT: &str = "no fault had an effect";
+
 /// What a run was asked to test, and what it did.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tested {
@@ -25,7 +28,7 @@ impl Tested {
         if !self.has_calls {
             Some("no call was made".into())
         } else if self.expects_faults && self.faults_met == 0 {
-            Some("no fault had an effect".into())
+            Some(NO_EFFECT.into())
         } else if !self.shortfalls.is_empty() {
             Some(format!("[expect] is not met: {}", self.shortfalls.join(", ")))
         } else {

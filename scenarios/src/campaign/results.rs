@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::OnceLock;
 
-use detcd_sim::tested::Tested;
+use detcd_sim::tested::{NO_EFFECT, Tested};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -180,6 +180,11 @@ impl RunRecord {
     /// Returns why a run that has not failed is inconclusive, if it is.
     pub(crate) fn why_inconclusive(&self) -> Option<String> {
         if self.row.verdict == Verdict::Ok { self.lack() } else { None }
+    }
+
+    /// Returns the figures that a comparison of runs may use. Those of a run that has met none of its faults flatter.
+    pub(crate) fn comparable(&self) -> Option<&Measurements> {
+        self.measured.as_ref().filter(|measured| measured.inconclusive.as_deref() != Some(NO_EFFECT))
     }
 
     /// Returns the lines that qualify the verdict: what was not tested, and the other warnings.

@@ -95,11 +95,13 @@ impl Page {
         group.runs += 1;
         group.valid += u64::from(record.is_valid());
         group.failures += u64::from(row.verdict != Verdict::Ok);
-        impact(record).into_iter().for_each(|impact| group.figures.add(impact, row.leader_changes));
+        record.comparable().into_iter().for_each(|it| group.figures.add(&it.impact, row.leader_changes));
         let message = Vec::from_iter(row.checker.iter().chain(&row.detail).cloned()).join(": ");
         let failure = record.signature().map(|signature| (grouped_by(&signature), message));
         let inconclusive = record.why_inconclusive().map(|why| (kind_of_reason(&why), format!("inconclusive: {why}")));
-        for (kind, message) in failure.into_iter().chain(inconclusive) {
+        let gaps = record.measured.iter().flat_map(|measured| &measured.not_tested);
+        let gaps = gaps.map(|what| (kind_of_reason(what), format!("not tested: {what}")));
+        for (kind, message) in failure.into_iter().chain(inconclusive).chain(gaps) {
             let command = group.command(record);
             group.kinds.entry(kind).or_insert((0, message, command)).0 += 1;
         }

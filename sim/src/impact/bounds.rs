@@ -85,6 +85,9 @@ impl Impact {
         if expect.leases_lost_max.is_some() && self.sampling.lacks_keepalives {
             reasons.push(("leases_lost_max", "no lease was kept alive after a fault had begun"));
         }
+        if expect.watch_lag_p99_ms_max.is_some() && self.sampling.lacks_events {
+            reasons.push(("watch_lag_p99_ms_max", "no watcher got an event after the faults had begun"));
+        }
         reasons
     }
 }

@@ -165,6 +165,7 @@ impl Meter {
     pub fn add_step(&mut self, step: StepResult) {
         if super::overview::is_disruptive(&step.step) {
             self.background.disruptions.insert(step.start_ms * MS);
+            self.recoveries.iter_mut().for_each(|recoveries| recoveries.add_fault(step.start_ms * MS));
         }
         self.tallies.all.counts.steps.push(step);
     }
@@ -310,6 +311,7 @@ impl Meter {
             // In a recorded history, this watcher may get the event before the reference watcher does.
             let committed_at = self.committed_at.get(&kv.mod_revision).copied().unwrap_or(at);
             let since = committed_at.max(due.at).max(started_at);
+            self.due_times.last_event = Some(at);
             if previous.replace(since) != Some(since) {
                 self.tallies.of(due).for_each(|tally| tally.watch_lags_us.push(at.saturating_sub(since) / 1_000));
             }
@@ -377,13 +379,18 @@ impl Meter {
         self.tallies.of(due).for_each(|tally| tally.add(class, due.at, at, end, &self.background));
     }
 
-    /// Faults at random times often strike just before the end, so one recovery is enough for those.
-    fn misses_recovery(&self, class: Class) -> bool {
-        let starts = self.background.faults.values().map(|fault| fault.start);
+    /// Returns the start of the fault, or of the disruptive step, from which the clients must see a recovery. Faults at
+    /// random times often strike just before the end, so one recovery is enough for those.
+    fn decisive_start(&self) -> Option<Nanos> {
+        let faults = self.background.faults.values().map(|fault| fault.start);
+        let starts = faults.chain(self.background.disruptions.iter().copied());
         let is_scripted = self.has_timed_faults || !self.tallies.all.counts.steps.is_empty();
-        let decisive_start = if is_scripted { starts.max() } else { starts.min() };
+        if is_scripted { starts.max() } else { starts.min() }
+    }
+
+    fn misses_recovery(&self, class: Class) -> bool {
         let deadline = self.healed_at.unwrap_or(Nanos::MAX);
-        decisive_start.is_some_and(|start| !self.recoveries[class as usize].has_recovered(start, deadline))
+        self.decisive_start().is_some_and(|start| !self.recoveries[class as usize].has_recovered(start, deadline))
     }
 
     /// Returns the impact of a run that ends at `now`.
@@ -396,6 +403,7 @@ impl Meter {
             self.tallies.of(due).for_each(|tally| tally.counts.leases_in_doubt += 1);
         }
         let misses_recovery = [Class::Write, Class::Read].map(|class| self.misses_recovery(class));
+        let decisive_start = self.decisive_start();
         let ends_before_recovery = misses_recovery == [true; 2];
         // A step such as `fill` causes an outage without a fault.
         let has_steps = !self.tallies.all.counts.steps.is_empty();
@@ -423,7 +431,7 @@ impl Meter {
         let of_region = |tally: Tally| Impact { warmup_ms, ..tally.finish(now, &self.background) };
         let regions = self.tallies.regions.into_iter().map(|(name, tally)| (name, of_region(tally))).collect();
         let all = self.tallies.all.finish(now, &self.background);
-        let sampling = self.due_times.finish(&self.background, self.healed_at.unwrap_or(now).min(now));
+        let sampling = self.due_times.finish(&self.background, decisive_start, self.healed_at.unwrap_or(now).min(now));
         Impact { regions, overview, ends_before_recovery, is_unrecovered, sampling, ..all }
     }
 }

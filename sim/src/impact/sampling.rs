@@ -13,6 +13,8 @@ pub(super) struct DueTimes {
     /// Those of writes, of linearizable reads, and of all operations.
     by_class: [Vec<Nanos>; 3],
     last_keepalive: Option<Nanos>,
+    /// When a watcher last got an event.
+    pub last_event: Option<Nanos>,
 }
 
 /// How soon after the start of each fault the clients made operations.
@@ -21,6 +23,8 @@ pub struct Sampling {
     faults: Vec<SampledFault>,
     /// Whether all keepalives were due before the first fault.
     pub(super) lacks_keepalives: bool,
+    /// Whether no watcher got an event after the decisive fault. The events that it has missed are then no samples.
+    pub(super) lacks_events: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +46,7 @@ impl DueTimes {
         self.last_keepalive = self.last_keepalive.max(Some(due_at));
     }
 
-    pub fn finish(mut self, background: &Background, load_end: Nanos) -> Sampling {
+    pub fn finish(mut self, background: &Background, decisive_start: Option<Nanos>, load_end: Nanos) -> Sampling {
         self.by_class.iter_mut().for_each(|times| times.sort_unstable());
         let wait_ms = |times: &Vec<Nanos>, start: Nanos| {
             let next = times.get(times.partition_point(|at| *at < start));
@@ -53,7 +57,11 @@ impl DueTimes {
             waits_ms: self.by_class.each_ref().map(|times| wait_ms(times, fault.start)),
         });
         let first_start = background.faults.values().map(|fault| fault.start).min();
-        Sampling { faults: faults.collect(), lacks_keepalives: self.last_keepalive < first_start }
+        Sampling {
+            faults: faults.collect(),
+            lacks_keepalives: self.last_keepalive < first_start,
+            lacks_events: self.last_event < decisive_start,
+        }
     }
 }
 

@@ -196,6 +196,9 @@ impl Interpreter {
                 leader.map_or("there is no leader".into(), |it| format!("{it} is the leader")),
             ));
         }
+        if *condition == Condition::NewLeader {
+            self.old_leader = leader;
+        }
         self.tasks[index].machines = Vec::from_iter(leader);
         Ok(Attempt::done())
     }

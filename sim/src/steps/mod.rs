@@ -204,6 +204,7 @@ impl Interpreter {
 
     /// Does all that is due at `now`.
     pub fn poll(&mut self, now: Nanos, stage: &mut dyn Stage) -> Next {
+        self.old_leader = self.old_leader.or_else(|| stage.leader());
         self.ids.extend(stage.members().iter().map(|member| (member.machine, member.id)));
         let mut index = 0;
         while index < self.tasks.len() || self.next_start(now).is_some_and(|at| at <= now) {

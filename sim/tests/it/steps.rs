@@ -201,3 +201,10 @@ fn a_bound_is_untested_if_the_clients_were_idle_during_the_fault_or_the_change_w
         assert!(why.as_ref().is_some_and(|why| why.contains(expected)), "{steps}: {why:?}");
     }
 }
+
+#[test]
+fn a_disruptive_last_step_tests_no_bound_and_a_new_leader_needs_an_election() {
+    let alarm = run("'sleep 1s', 'alarm raise nospace m1'", "expect.write_outage_max = '100ms'");
+    assert!(alarm.why_inconclusive().is_some_and(|why| why.contains("end with a `sleep`")), "{:?}", alarm.untested);
+    assert!(run("'defrag', { until = 'new leader', within = '1s' }", "").verdict.violation().is_some());
+}

@@ -189,7 +189,8 @@ impl Servers {
 
     /// Copies the members' logs into `directory`.
     pub fn save_logs(&self, directory: &Path) -> Result<(), String> {
-        self.cluster.members().iter().try_for_each(|member| {
+        // A member that was never started has no log.
+        self.cluster.members().iter().filter(|member| member.log_path().exists()).try_for_each(|member| {
             let path = directory.join(member.name()).with_extension("log");
             std::fs::copy(member.log_path(), &path).map(drop).map_err(|error| format!("{}: {error}", path.display()))
         })

@@ -24,7 +24,7 @@ pub(super) struct Variant {
     /// The same as values of `run --set`.
     pub settings: Vec<String>,
     pub seeds: u64,
-    /// The figures of the runs that have ended.
+    /// The figures of the runs that have ended, less those that have met none of their faults.
     pub runs: Runs,
     /// The same for the clients of each region.
     pub regions: BTreeMap<String, Runs>,
@@ -38,7 +38,7 @@ impl Variant {
         self.seeds += 1;
         self.valid += u64::from(record.is_valid());
         self.failures += u64::from(record.row.verdict != Verdict::Ok);
-        let Some(measured) = &record.measured else { return };
+        let Some(measured) = record.comparable() else { return };
         self.runs.add(&measured.impact, record.row.leader_changes);
         for (name, impact) in &measured.impact.regions {
             self.regions.entry(name.clone()).or_default().add(impact, record.row.leader_changes);

@@ -140,7 +140,7 @@ kinds! {
     /// The member's certificate expires, and is renewed when the fault ends. A scenario with this fault has TLS,
     /// unless `server.tls_permille` is 0.
     CertificateExpiry = "certificate-expiry":
-        Certificate, Member, Healable, Unscaled, &[], Server, "a connection begins with the expired certificate";
+        Certificate, Member, Healable, Unscaled, &[], Server, "a client, or a peer without a connection, dials";
     /// The leader transfers its leadership to another member of `place`.
     LeaderChange = "leader-change":
         Calls, Member, Instant, Unscaled, &[], Programs, "a call of the program fails or is delayed";
@@ -178,7 +178,8 @@ kinds! {
     /// The member gets a memory limit of which the cluster's largest store takes `strength` permille, as that grows and
     /// shrinks. Its use is its own store and the state of an incoming snapshot.
     MemoryLimit = "memory-limit":
-        Memory, Member, Healable, Permille(100..=10_000), &[], Core, "a second store would not fit into the limit";
+        Memory, Member, Healable, Permille(100..=10_000), &[], Core,
+        "the member reaches the alarm, or gets a snapshot that does not fit beside its store";
     /// Ends the member's process, as SIGKILL does. Its connections are reset, and its disk keeps all writes. It
     /// restarts when the fault ends.
     Kill = "kill": Process, Member, Healable, Unscaled, &[], Everywhere, STOPPED;

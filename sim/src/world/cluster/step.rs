@@ -215,6 +215,9 @@ impl World<'_> {
         }
         self.cluster[machine].drive.damages.may_lack &= status.phase != Phase::Serving;
         let has_installed = notes.with_rare().iter().any(|note| matches!(note, Note::Installed { .. }));
+        if has_installed {
+            self.count_snapshot_under_limit(machine);
+        }
         if has_installed && view.stored_bytes() < view.logical_bytes().0.unsigned_abs() {
             self.run.mark(Mark::CompressedSnapshotInstalled);
         }

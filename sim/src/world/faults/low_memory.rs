@@ -34,11 +34,20 @@ impl World<'_> {
         let memory = MemoryUse { used_bytes: percent * PERCENT_BYTES, limit_bytes: 100 * PERCENT_BYTES };
         let limited = if is_struck && !is_low { self.use_under_limit(machine) } else { None };
         match limited {
-            Some(limited) if limited.reaches(50) => self.cluster[machine].hits.record(FaultKind::MemoryLimit),
+            Some(limited) if limited.reaches(MemoryUse::ALARM_PERCENT) => {
+                self.cluster[machine].hits.record(FaultKind::MemoryLimit)
+            }
             None if percent >= 85 => self.cluster[machine].hits.record(FaultKind::LowMemory),
             _ => {}
         }
         self.step(machine, Input::Memory(limited.unwrap_or(memory)));
+    }
+
+    /// Counts a snapshot that a member has installed as an effect of its limit, if two stores would not have fit.
+    pub(in crate::world) fn count_snapshot_under_limit(&mut self, machine: MachineId) {
+        if !self.run.plan.has_inert_faults && self.use_under_limit(machine).is_some_and(|memory| memory.reaches(50)) {
+            self.cluster[machine].hits.record(FaultKind::MemoryLimit);
+        }
     }
 
     /// Returns the use of the member on `machine`, if a `memory-limit` fault affects it.

@@ -276,6 +276,9 @@ impl Tcp {
         timeout: Nanos,
         now: Nanos,
     ) -> Option<u64> {
+        // A second connection between two members is only the prober's.
+        let has_expired = self.hosts.iter().any(|host| host.certificate_faults > 0);
+        let is_needed = has_expired && port != METRICS_PORT && from.is_none_or(|from| !self.has_dialled(from, to));
         let backlog = self.listeners.get_mut(&(to, port))?;
         self.last_number += 1;
         backlog.waiting.push_back(self.last_number);
@@ -287,7 +290,7 @@ impl Tcp {
         self.connections.insert(self.last_number, connection);
         for machine in from.into_iter().chain([to]) {
             let host = &mut self.hosts[machine];
-            if host.certificate_faults > 0 && port != METRICS_PORT {
+            if host.certificate_faults > 0 && is_needed {
                 host.hits.record(FaultKind::CertificateExpiry);
             }
         }
