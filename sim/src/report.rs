@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use detcd_core::api::Request;
 use detcd_core::digest::Digest;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,7 @@ use crate::impact::{Impact, Meter, first_excess};
 use crate::machine::MachineId;
 pub use crate::network::MessageFate;
 use crate::options::Moment;
+use crate::scenario::steps::Command;
 use crate::scenario::{Expect, Scenario, Span};
 use crate::tested::Tested;
 use crate::trail::DigestTrail;
@@ -172,6 +174,10 @@ impl RunReport {
         }
         if has_whole_plan {
             self.add_deviations(scenario, deviations);
+            // The other reasons say more. A program's runner has further ones.
+            if self.untested.is_empty() && scenario.program.is_none() {
+                self.untested = self.impact.unsampled(&scenario.expect);
+            }
         }
         self.tested = Tested {
             // The final probes do not count.
@@ -182,7 +188,16 @@ impl RunReport {
             untested_bounds: self.untested.clone(),
             ..self.tested
         };
+        self.tested.untested_bounds.extend(self.idle_operator(scenario));
         self
+    }
+
+    /// Says so if the scenario is about an operator, who has done nothing.
+    fn idle_operator(&self, scenario: &Scenario) -> Option<String> {
+        let operator = scenario.server.as_ref()?.operator.as_ref()?;
+        let has_acted = operator.procedures.iter().any(|procedure| self.marks.contains_key(procedure.mark()));
+        let is_idle = !has_acted && operator.sequence.is_empty() && operator.layouts.is_empty();
+        is_idle.then(|| "the operator could perform none of the procedures; some need `members.joins`".into())
     }
 
     fn add_deviations(&mut self, scenario: &Scenario, mut deviations: Vec<Deviation>) {
@@ -202,6 +217,16 @@ impl RunReport {
             let remedy = if scenario.steps.is_empty() { "let the load outlast it" } else { "end with a `sleep`" };
             let text = format!("the load ends before it has seen the cluster recover from a fault; {remedy}");
             let template = scenario.faults.as_ref().map_or(0, Vec::len) + scenario.steps.len();
+            deviations.push(Deviation { template, text, is_omission: true });
+        }
+        let is_transfer = |command: Command| matches!(command, Command::About(_, Request::MoveLeader(_)));
+        if let Some(index) = scenario.commands().position(|(_, command)| is_transfer(command))
+            && self.leader_changes == 0
+            && !scenario.expects_faults()
+            && has_bounds
+        {
+            let template = scenario.faults.as_ref().map_or(0, Vec::len) + index;
+            let text = format!("step {} (`move-leader`) has not changed the leader", index + 1);
             deviations.push(Deviation { template, text, is_omission: true });
         }
         // The faults that a swarm has drawn are not the author's.

@@ -56,13 +56,12 @@ impl Impact {
             ),
         ];
         let untested = bounds.into_iter().filter(|(_, bound, is_untested, _)| bound.is_some() && *is_untested);
-        let reasons = Vec::from_iter(untested.map(|(name, .., why)| (name, why)));
-        let reasons = if reasons.is_empty() { self.unsampled(expect) } else { reasons };
-        reasons.into_iter().map(|(name, why)| format!("`{name}` is untested, because {why}")).collect()
+        untested.map(|(name, .., why)| format!("`{name}` is untested, because {why}")).collect()
     }
 
-    /// Returns the bounds for which the clients made operations, but too few during the faults.
-    fn unsampled(&self, expect: &Expect) -> Vec<(&'static str, &'static str)> {
+    /// Returns the reason for each bound for which the clients did too little during the faults.
+    #[doc(hidden)]
+    pub fn unsampled(&self, expect: &Expect) -> Vec<String> {
         const WRITES: (Option<Class>, &str) = (Some(Class::Write), "too few writes were due during the faults");
         const READS: (Option<Class>, &str) = (Some(Class::Read), "too few reads were due during the faults");
         const ALL: (Option<Class>, &str) = (None, "too few operations were due during the faults");
@@ -88,7 +87,7 @@ impl Impact {
         if expect.watch_lag_p99_ms_max.is_some() && self.sampling.lacks_events {
             reasons.push(("watch_lag_p99_ms_max", "no watcher got an event after the faults had begun"));
         }
-        reasons
+        reasons.into_iter().map(|(name, why)| format!("`{name}` is untested, because {why}")).collect()
     }
 }
 

@@ -41,8 +41,8 @@ pub struct Meter {
     recoveries: [Recoveries; 2],
     /// When the runner has ended the remaining faults. A later success does not show that the cluster survives them.
     healed_at: Option<Nanos>,
-    /// Whether the author has chosen the times of all faults.
-    has_timed_faults: bool,
+    /// The kinds of the faults whose times the author has chosen.
+    timed_kinds: Vec<FaultKind>,
     due_times: DueTimes,
     committed_at: SortedMap<Revision, Nanos>,
     watchers: SortedMap<WatcherId, Due>,
@@ -196,8 +196,8 @@ impl Meter {
     pub fn finish_plan(mut self, now: Nanos, plan: &Plan, is_assigned: impl Fn(&PlannedOp) -> bool) -> Impact {
         self.tallies.all.counts.warmup_ms = plan.script.begins_at / MS;
         let load_end = plan.heal_at.min(now);
-        let is_timed = |spec: &FaultSpec| spec.per_minute.is_none() && spec.when.is_none();
-        self.has_timed_faults = plan.has_exact_faults && plan.templates.iter().all(is_timed);
+        let is_timed = |spec: &&FaultSpec| plan.has_exact_faults && spec.per_minute.is_none() && spec.when.is_none();
+        self.timed_kinds = plan.templates.iter().filter(is_timed).map(|spec| spec.kind).collect();
         self.healed_at = (!plan.ops.is_empty()).then_some(plan.heal_at);
         for op in plan.ops.iter().take_while(|op| op.at <= now).filter(|op| is_assigned(op)) {
             let end = match op.kind {
@@ -311,7 +311,7 @@ impl Meter {
             // In a recorded history, this watcher may get the event before the reference watcher does.
             let committed_at = self.committed_at.get(&kv.mod_revision).copied().unwrap_or(at);
             let since = committed_at.max(due.at).max(started_at);
-            self.due_times.last_event = Some(at);
+            self.due_times.last_event = self.due_times.last_event.max(Some(committed_at));
             if previous.replace(since) != Some(since) {
                 self.tallies.of(due).for_each(|tally| tally.watch_lags_us.push(at.saturating_sub(since) / 1_000));
             }
@@ -384,8 +384,12 @@ impl Meter {
     fn decisive_start(&self) -> Option<Nanos> {
         let faults = self.background.faults.values().map(|fault| fault.start);
         let starts = faults.chain(self.background.disruptions.iter().copied());
-        let is_scripted = self.has_timed_faults || !self.tallies.all.counts.steps.is_empty();
-        if is_scripted { starts.max() } else { starts.min() }
+        let timed = self.background.faults.values().filter(|fault| self.timed_kinds.contains(&fault.kind));
+        if self.tallies.all.counts.steps.is_empty() {
+            timed.map(|fault| fault.start).max().or(starts.min())
+        } else {
+            starts.max()
+        }
     }
 
     fn misses_recovery(&self, class: Class) -> bool {

@@ -4,7 +4,7 @@ use super::outages::Background;
 use super::tally::Class;
 use crate::history::{MS, Nanos};
 
-/// An operation that is due this soon after the start of a fault always counts as made during it.
+/// Even a short fault may disturb the clients for this long.
 const WINDOW_MS_MIN: u64 = 1_000;
 
 /// When the operations of a run were due.
@@ -13,7 +13,7 @@ pub(super) struct DueTimes {
     /// Those of writes, of linearizable reads, and of all operations.
     by_class: [Vec<Nanos>; 3],
     last_keepalive: Option<Nanos>,
-    /// When a watcher last got an event.
+    /// When the newest revision was committed that a watcher has got.
     pub last_event: Option<Nanos>,
 }
 
@@ -60,18 +60,21 @@ impl DueTimes {
         Sampling {
             faults: faults.collect(),
             lacks_keepalives: self.last_keepalive < first_start,
-            lacks_events: self.last_event < decisive_start,
+            lacks_events: decisive_start.is_some() && self.last_event <= decisive_start,
         }
     }
 }
 
 impl Sampling {
     /// Returns whether at least half of the faults had no operation of this class, or of any. For a bound on the
-    /// outage, an operation has to be due within half of it. Otherwise, any time during the fault will do.
+    /// outage, it has to be due within half of the bound, or in the first second of the fault.
     pub(super) fn misses_faults(&self, class: Option<Class>, outage_ms_max: Option<u64>) -> bool {
         let is_missed = |fault: &&SampledFault| {
-            let window_ms = outage_ms_max.map_or(fault.duration_ms.saturating_sub(1), |bound| bound / 2);
-            fault.waits_ms[class.map_or(ALL, |class| class as usize)] > window_ms.max(WINDOW_MS_MIN)
+            let window_ms = match outage_ms_max {
+                Some(bound_ms) => (bound_ms / 2).max(fault.duration_ms.min(WINDOW_MS_MIN)),
+                None => fault.duration_ms.saturating_sub(1).max(WINDOW_MS_MIN),
+            };
+            fault.waits_ms[class.map_or(ALL, |class| class as usize)] > window_ms
         };
         let missed = self.faults.iter().filter(is_missed).count();
         missed > 0 && 2 * missed >= self.faults.len()

@@ -176,7 +176,8 @@ impl FaultSpec {
     }
 
     /// Returns whether this entry asks for no fault, which is how a sweep turns it off.
-    pub(crate) fn is_off(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_off(&self) -> bool {
         self.per_minute.is_some_and(|rate| rate.max == 0) || self.at_ms.as_ref().is_some_and(Vec::is_empty)
     }
 

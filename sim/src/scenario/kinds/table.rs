@@ -122,14 +122,14 @@ kinds! {
     /// The member gets another master key. In a run with this fault, most members start encrypted.
     KeyChange = "key-change":
         Keys, Member, Instant, Unscaled, KEY_CHANGES, SimulatedAlone, "the member's key file changes";
-    /// Connections of the member are reset at a random byte: `strength` permille of those that are open, and of those
-    /// that are opened during the fault.
+    /// Connections of the member are reset: `strength` permille of those that are open, and of those that are opened
+    /// during the fault. A timed fault resets the open ones at once. All others break at a random byte.
     ConnectionReset = "connection-reset": Connections, Member, Healable, Permille(1..=1_000), &[], Server, BROKEN;
-    /// Like `connection-reset`, but one direction delivers nothing more until the fault ends.
+    /// Like `connection-reset`, but from a random byte on, one direction delivers nothing until the fault ends.
     ConnectionStall = "connection-stall": Connections, Member, Fixed, Permille(1..=1_000), &[], Server, BROKEN;
     /// Like `connection-reset`, but one direction ends with a FIN.
     HalfClose = "half-close": Connections, Member, Healable, Permille(1..=1_000), &[], Server, BROKEN;
-    /// Like `connection-reset`, but all later packets are dropped, as if a NAT had lost its state.
+    /// Like `connection-reset`, but from a random byte on, all packets are dropped, as if a NAT had lost its state.
     ConnectionVanish = "connection-vanish": Connections, Member, Healable, Permille(1..=1_000), &[], Server, BROKEN;
     /// The member's name lookups take `strength` ms.
     SlowDns = "slow-dns": Names, Member, Healable, Millis(1..=60_000), &[], Server, LOOKED_UP;

@@ -298,8 +298,17 @@ impl Tcp {
     }
 
     /// Starts a fault that breaks connections of `machine`.
-    pub fn add_trap(&mut self, machine: MachineId, fault: Episode) {
+    pub fn add_trap(&mut self, machine: MachineId, fault: Episode, now: Nanos) {
         self.connections.iter_mut().for_each(|(number, connection)| connection.arm(*number, machine, &fault));
+        // A written fault closes the open connections at once, because it may end before their random byte.
+        if fault.is_timed && matches!(fault.kind, FaultKind::ConnectionReset | FaultKind::HalfClose) {
+            let ends = Vec::from_iter(self.connections.keys().flat_map(|number| [(*number, 0), (*number, 1)]));
+            for id in ends {
+                if self.end(id).is_ok_and(|end| end.trap.take_if(|(_, armed)| *armed == fault).is_some()) {
+                    self.push(id, Payload::Trap(fault), now);
+                }
+            }
+        }
         self.traps.push((machine, fault));
     }
 

@@ -154,7 +154,7 @@ impl StrikeTask {
             (Victim::Keys, _) => host.change_key(variant, nth(fault.draw, machine.word())),
             (Victim::Names, FaultKind::SlowDns) => host.dns_delays.push(fault.strength * MS),
             (Victim::Names, FaultKind::WrongDns) => host.dns_errors.extend(variant),
-            (Victim::Connections, _) => state.tcp.add_trap(machine, fault),
+            (Victim::Connections, _) => state.tcp.add_trap(machine, fault, now),
             (Victim::Certificate, _) => state.tcp.hosts[machine].certificate_faults += 1,
             (_, kind) => unreachable!("the server level does not support {}", kind.name()),
         }

@@ -130,6 +130,8 @@ impl AsyncWrite for ProgramStream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // The program is done with the connection, so it will not notice a break.
+        self.mishap = None;
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

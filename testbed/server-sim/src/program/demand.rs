@@ -9,7 +9,7 @@ pub(crate) fn check(fault: &FaultSpec, level: Level) -> Result<(), String> {
     if !level.supports(kind) {
         return Err(format!("fault `{}` is not available here", kind.name()));
     }
-    let waits = fault.after.is_some() || fault.when.is_some() || fault.waits_for().is_some();
+    let waits = fault.after.is_some() || fault.when.is_some() || fault.place.count == Count::Each;
     if fault.at_ms.is_some() || fault.per_minute.is_some() || waits {
         return Err("this fault starts at once, so it takes no `at_ms`, `per_minute`, `after`, `when` or `each`".into());
     }

@@ -42,8 +42,7 @@ fn entries(plan: &Plan, account: &Account, is_selection: bool) -> Vec<Entry> {
     let met = &account.faults[..account.faults_met];
     let mut entries = Vec::new();
     for (index, spec) in plan.templates.iter().enumerate() {
-        let is_off = spec.per_minute.is_some_and(|rate| rate.max == 0) || spec.at_ms == Some(Vec::new());
-        if is_off || is_selection && plan.faults.iter().all(|fault| fault.template() != index) {
+        if spec.is_off() || is_selection && plan.faults.iter().all(|fault| fault.template() != index) {
             continue;
         }
         let alike = |count: usize| plan.templates[..count].iter().filter(|it| it.kind == spec.kind).count();
@@ -82,9 +81,15 @@ pub(crate) fn judge(asked: &Asked<'_>, plan: &Plan, account: &mut Account, repor
         let gaps = unmet.chain(left_out.map(|name| format!("{name} was left out")));
         untested_bounds.extend(gaps.map(|gap| format!("the bounds are untested, because {gap}")));
     }
+    if untested_bounds.is_empty() {
+        untested_bounds = report.impact.unsampled(asked.expect);
+    }
+    for why in &account.refusals {
+        account.coverage.note("a fault on demand was refused: {}", why.clone(), false);
+    }
     Tested {
         has_calls: account.has_called,
-        expects_faults: asked.has_faults || !account.faults.is_empty(),
+        expects_faults: asked.has_faults || !account.faults.is_empty() || !account.refusals.is_empty(),
         faults_met: (account.faults_met + account.steps.met.len()) as u64,
         shortfalls: report.shortfalls.clone(),
         untested_bounds,

@@ -19,6 +19,7 @@ use tokio::net::TcpStream;
 
 use super::args::FaultArgs;
 use super::process_faults;
+use crate::event::{Encounter, Event};
 use crate::host::world::MS;
 use crate::nemesis::Nemesis;
 use crate::program::demand;
@@ -28,10 +29,17 @@ const BODY_BYTES_MAX: usize = 1 << 16;
 
 /// Serves one connection to the control port. `has_process` says whether faults can pause and kill the program.
 pub(super) async fn serve(nemesis: Rc<Nemesis>, has_process: bool, stream: TcpStream) {
-    let service = hyper::service::service_fn(async |request| {
+    let service = hyper::service::service_fn(async |request: Request<Incoming>| {
+        let asks_for_fault = request.method() == Method::POST && request.uri().path() == "/fault";
         let (status, body) = match answer(&nemesis, has_process, request).await {
             Ok(body) => (StatusCode::OK, body),
-            Err((status, error)) => (status, json!({ "error": error })),
+            Err((status, error)) => {
+                // A script may ignore the response.
+                if asks_for_fault && status != StatusCode::FORBIDDEN {
+                    nemesis.world().emit(Event::Encountered(Encounter::DemandRefused(error.clone())));
+                }
+                (status, json!({ "error": error }))
+            }
         };
         let response = Response::builder().status(status).header(CONTENT_TYPE, "application/json");
         Ok::<_, Infallible>(response.body(Full::<Bytes>::from(format!("{body}\n"))).expect("a valid response"))

@@ -81,6 +81,7 @@ pub(crate) struct Encounters {
     compactions: SortedMap<Revision, usize>,
     /// The faults that have paused or crashed a program, each with its client unless that is unknown.
     halts: Vec<(usize, Option<ClientId>)>,
+    refusals: Vec<String>,
 }
 
 /// What a program has met in a run.
@@ -101,6 +102,8 @@ pub(crate) struct Account {
     pub faults: Vec<Episode>,
     /// How many of those, from the first on, the program has met.
     pub faults_met: usize,
+    /// The errors of the faults on demand that were refused.
+    pub refusals: Vec<String>,
     pub steps: Steps,
 }
 
@@ -199,6 +202,7 @@ impl Encounters {
             Encounter::LeaseChosen(index, lease) => self.served.leases.aim_at(lease, index),
             Encounter::Halted(index, client) => self.halts.push((index, client)),
             Encounter::Connection(mishap) => self.add_mishap(mishap),
+            Encounter::DemandRefused(why) => self.refusals.push(why),
         }
     }
 
@@ -266,7 +270,7 @@ impl Encounters {
             let fault = Some(self.episode(&causes)?);
             Some(Effect { at: *at, text, sort: "failed connections", harm: Harm::Slight, fault })
         };
-        self.mishaps.iter().filter_map(effect).collect()
+        self.noticed_mishaps().filter_map(effect).collect()
     }
 
     pub fn account(&self) -> Account {
@@ -301,6 +305,7 @@ impl Encounters {
             has_early_expiry: expired.iter().any(|it| it.early_by() >= SECOND),
             has_broken_watch: self.served.watches.values().any(|watch| watch.broken.is_some()),
             effects,
+            refusals: self.refusals.clone(),
             steps: Steps::default(),
         }
     }

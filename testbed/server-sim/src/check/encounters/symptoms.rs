@@ -8,18 +8,23 @@ use detcd_core::api::{Code, Request, Status};
 use detcd_core::types::Revision;
 use detcd_sim::history::{MS, Nanos, Outcome};
 use detcd_sim::machine::MachineId;
-use detcd_sim::scenario::FaultKind::{FastForward, LostReply, LostRequest, NoSpace, StaleMember};
+use detcd_sim::scenario::FaultKind::{Delay, FastForward, LostReply, LostRequest, NoSpace, StaleMember};
+use detcd_sim::sorted::SortedMap;
 
 use super::causes::{Fault, Reach};
 use super::{Encounters, Hold, Wait};
 use crate::check::leases::Expired;
 use crate::check::served::{Call, Watch};
-use crate::event::MishapKind;
+use crate::event::{Mishap, MishapKind};
 use crate::operations::{kvs, serializable_keys};
 
 /// A wait is a delay if it takes this long, and [`DELAY_FACTOR`] times as long as the fastest without a fault.
 pub(super) const DELAY_MIN: Nanos = 50 * MS;
 const DELAY_FACTOR: u64 = 3;
+/// The most messages between members that a call waits for in a row.
+const HOPS_MAX: u64 = 4;
+/// How long a call that the program has sent before a halt may take to reach a member.
+const HALT_NOTICE: Nanos = 200 * MS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Symptom {
@@ -82,9 +87,10 @@ pub(super) fn is_outage(status: Status) -> bool {
     status == Status::TooManyRequests || matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded)
 }
 
-/// A wrong clock delays nothing by itself.
+/// A wrong clock delays nothing by itself, and a few milliseconds on a link do not explain a slow call.
 fn can_delay(fault: &Fault) -> bool {
-    fault.reach != Reach::Clock
+    let is_slight = fault.episode.kind == Delay && HOPS_MAX * fault.episode.strength * MS < DELAY_MIN;
+    fault.reach != Reach::Clock && !is_slight
 }
 
 fn or_else(causes: Vec<usize>, others: impl FnOnce() -> Vec<usize>) -> Vec<usize> {
@@ -104,11 +110,36 @@ impl Encounters {
         all.extend(holds.map(|hold| (Symptom::WatchDelayed, vec![hold.index])));
         let seen = self.served.leases.expired.iter().filter(|expired| self.is_seen(expired));
         all.extend(seen.map(|expired| (Symptom::LeaseExpired, self.causes_of_expiry(expired))));
-        all.extend(self.mishaps.iter().map(|(at, it)| (Symptom::ConnectionFailed, self.causes.of_mishap(*at, it))));
-        let halts = self.halts.iter().filter(|(index, _)| self.causes.faults[index].episode.kind != FastForward);
+        all.extend(self.noticed_mishaps().map(|(at, it)| (Symptom::ConnectionFailed, self.causes.of_mishap(*at, it))));
+        let halts = self.halts.iter().filter(|(index, client)| self.has_halted(*index, client.is_none()));
         all.extend(halts.map(|(index, _)| (Symptom::ProgramHalted, vec![*index])));
         all.retain(|(_, causes)| !causes.is_empty());
         all
+    }
+
+    /// Returns the failures of connections, less those of idle connections to members that the program is done with.
+    /// A call or a watch that the break itself has ended is a symptom of its own.
+    pub(super) fn noticed_mishaps(&self) -> impl Iterator<Item = &(Nanos, Mishap)> {
+        let calls = self.served.calls.values().map(|it| (it.route.machine, it.end.as_ref().map(|(at, _)| *at)));
+        let watches = self.served.watches.values().map(|it| (it.route.machine, it.ended.map(|(at, _)| at)));
+        let mut used_until = SortedMap::<MachineId, Nanos>::new();
+        for (machine, end) in calls.chain(watches) {
+            let until = used_until.entry(machine).or_default();
+            *until = end.unwrap_or(Nanos::MAX).max(*until);
+        }
+        let is_noticed = move |(at, mishap): &&(Nanos, Mishap)| {
+            mishap.kind != MishapKind::Broken || used_until.get(&mishap.machine) >= Some(at)
+        };
+        self.mishaps.iter().filter(is_noticed)
+    }
+
+    /// Returns whether a fault that was sent to the program has stopped it. A signal to a whole command may reach only
+    /// a wrapper, whose child goes on making calls.
+    fn has_halted(&self, index: usize, is_whole_command: bool) -> bool {
+        let fault = &self.causes.faults[&index];
+        let silence = fault.from + HALT_NOTICE..fault.to.unwrap_or(Nanos::MAX);
+        let goes_on = is_whole_command && self.served.calls.values().any(|call| silence.contains(&call.at));
+        fault.episode.kind != FastForward && !goes_on
     }
 
     fn is_delay(&self, machine: MachineId, wait: Wait, time: Nanos) -> bool {
