@@ -112,6 +112,8 @@ pub(crate) enum Encounter {
     /// The fault has paused or crashed the program that has this client, or else all of it.
     Halted(usize, Option<ClientId>),
     Connection(Mishap),
+    /// The program has closed the connection with this number. The member learns of that later.
+    Closed(u64),
     /// The program has asked for a fault, and got this error.
     DemandRefused(String),
 }

@@ -28,6 +28,7 @@ mod overload;
 mod pki;
 mod procedures;
 mod program;
+mod read_log;
 mod run;
 #[doc(hidden)]
 pub mod serve;

@@ -3,9 +3,10 @@
 use detcd_core::KeyRange;
 use detcd_core::api::validate::is_serializable;
 use detcd_core::api::{Request, Response};
+use detcd_core::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
-use detcd_core::proto::etcdserverpb::{Compare, RangeResponse, TxnRequest, TxnResponse};
+use detcd_core::proto::etcdserverpb::{Compare, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use detcd_core::proto::mvccpb::{Event, KeyValue};
 use detcd_core::types::Revision;
 
@@ -33,6 +34,19 @@ pub(crate) fn key_ranges(request: &Request) -> Vec<(KeyRange, bool)> {
         Op::RequestTxn(_) => None,
     };
     operations(request).into_iter().filter_map(keys).collect()
+}
+
+pub(crate) fn overlaps(one: &KeyRange, other: &KeyRange) -> bool {
+    one.contains(other.start()) || other.contains(one.start())
+}
+
+/// Returns whether a request changes nothing, whichever branch it takes.
+pub(crate) fn is_read(request: &Request) -> bool {
+    match request {
+        Request::Txn(_) => key_ranges(request).iter().all(|(_, is_write)| !is_write),
+        Request::LeaseKeepAlive(_) => false,
+        _ => !request.is_write(),
+    }
 }
 
 /// Returns the keys that a request reads or compares, if its member may answer from a stale store.
@@ -78,6 +92,49 @@ pub(crate) fn range_responses(response: &mut Response) -> Vec<&mut RangeResponse
         }
         _ => Vec::new(),
     }
+}
+
+/// Returns the ranges that a call has executed, each with its result.
+pub(crate) fn executed_ranges<'a>(
+    request: &'a Request,
+    response: &'a Response,
+) -> Vec<(&'a RangeRequest, &'a RangeResponse)> {
+    fn of_txn<'a>(txn: &'a TxnRequest, response: &'a TxnResponse) -> Vec<(&'a RangeRequest, &'a RangeResponse)> {
+        let branch = if response.succeeded { &txn.success } else { &txn.failure };
+        let ranges =
+            branch.iter().zip(&response.responses).flat_map(|(op, result)| match (&op.request, &result.response) {
+                (Some(Op::RequestRange(range)), Some(OpResponse::ResponseRange(found))) => vec![(range, found)],
+                (Some(Op::RequestTxn(nested)), Some(OpResponse::ResponseTxn(response))) => of_txn(nested, response),
+                _ => Vec::new(),
+            });
+        ranges.collect()
+    }
+    match (request, response) {
+        (Request::Range(range), Response::Range(found)) => vec![(range, found)],
+        (Request::Txn(txn), Response::Txn(response)) => of_txn(txn, response),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns whether the result of a range would have had `kv`, or have been its count, if that key had existed.
+pub(crate) fn would_return(range: &RangeRequest, found: &RangeResponse, kv: &KeyValue) -> bool {
+    let is_within = |revision, min, max| min <= revision && (max == 0 || revision <= max);
+    let passes_filters = is_within(kv.mod_revision, range.min_mod_revision, range.max_mod_revision)
+        && is_within(kv.create_revision, range.min_create_revision, range.max_create_revision);
+    let precedes = |last: &KeyValue| {
+        let order = match range.sort_target() {
+            SortTarget::Key => kv.key.cmp(&last.key),
+            SortTarget::Version => kv.version.cmp(&last.version),
+            SortTarget::Create => kv.create_revision.cmp(&last.create_revision),
+            SortTarget::Mod => kv.mod_revision.cmp(&last.mod_revision),
+            SortTarget::Value => kv.value.cmp(&last.value),
+        };
+        if range.sort_order() == SortOrder::Descend { order.is_gt() } else { order.is_lt() }
+    };
+    let is_full = found.more || range.limit > 0 && found.count >= range.limit;
+    let is_within_limit = !is_full || found.kvs.last().is_none_or(precedes);
+    KeyRange::new(&range.key, &range.range_end).contains(&kv.key)
+        && (range.count_only || passes_filters && is_within_limit)
 }
 
 /// Returns the comparisons of a transaction.

@@ -12,7 +12,7 @@ use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::compare::TargetUnion;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::proto::etcdserverpb::{Compare, PutRequest};
-use detcd_core::proto::mvccpb::Event;
+use detcd_core::proto::mvccpb::{Event, KeyValue};
 use detcd_core::types::Revision;
 use detcd_sim::history::{ClientId, Nanos};
 use detcd_sim::prng::nth;
@@ -25,6 +25,8 @@ use crate::operations::{conditions, kvs, operations};
 pub(super) struct Lease {
     pub ttl_s: i64,
     pub keys: BTreeSet<Bytes>,
+    /// The newest version of each of those keys.
+    pub versions: BTreeMap<Bytes, KeyValue>,
     /// The directory of its first key, or that key if it has no slash. Leases of one purpose share it.
     pub directory: Bytes,
     /// The connections that have used it. A client may have one to each member.
@@ -211,6 +213,7 @@ impl Leases {
             }
             if let Some(former) = self.owners.remove(&kv.key).and_then(|id| self.live.get_mut(&id)) {
                 former.keys.remove(&kv.key);
+                former.versions.remove(&kv.key);
             }
             let Some(lease) = self.live.get_mut(&kv.lease) else { continue };
             if lease.directory.is_empty() {
@@ -219,6 +222,7 @@ impl Leases {
             }
             self.roles.entry(Role::Lease { ttl_s: lease.ttl_s, directory: lease.directory.clone() }).or_default();
             lease.keys.insert(kv.key.clone());
+            lease.versions.insert(kv.key.clone(), kv.clone());
             self.owners.insert(kv.key.clone(), kv.lease);
             if kv.version == 1 && self.requested.remove(&(kv.key.clone(), kv.lease)) {
                 let lock = without_id(&kv.key, kv.lease);

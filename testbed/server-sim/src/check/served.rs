@@ -1,7 +1,7 @@
 //! The calls, watches and leases of a user's program as the members served them, and the revisions. The warnings of
 //! `mistakes` and the story of `encounters` both read this model.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, WatcherId
 use super::leases::{Expired, Leases, Place};
 use crate::event::Route;
 use crate::operations::{conditions, key_ranges, kvs, written_revision};
+use crate::read_log::ReadLog;
 
 /// How many calls are kept. `serve` may run for days.
 const CALLS_MAX: usize = 100_000;
@@ -33,7 +34,7 @@ pub(super) struct Call {
     pub request: Request,
     /// The newest revision when the request arrived.
     pub after: Revision,
-    /// A read keeps only its header, because it may be large.
+    /// A read keeps none of its keys, because they may be many, except for the last if it has a limit.
     pub end: Option<(Nanos, Outcome)>,
     /// The error with which its member has answered.
     pub status: Option<Status>,
@@ -65,9 +66,11 @@ pub(super) struct Watch {
     pub next: Revision,
     /// The revision up to which the program had read these keys before.
     known: Revision,
-    /// Whether it is the first watch of its keys since that read.
-    is_first_since_read: bool,
+    /// The reads of any of its keys since the last watch of the same keys, each with its revision.
+    listed: Vec<(KeyRange, Revision)>,
     pub is_created: bool,
+    /// Whether the program has closed its connection.
+    pub is_closed: bool,
     /// When it ended, and the newest revision then.
     pub ended: Option<(Nanos, Revision)>,
     /// When a fault or a compaction ended it, and in the latter case the compacted revision.
@@ -90,10 +93,11 @@ pub(super) struct Served {
     pub revisions: Revisions,
     /// Where the next event of a call or a watch takes place, and the status if it is an error.
     pub source: Option<(Route, Option<Status>)>,
-    /// By the key and the range end of each read, the revision of the latest.
-    read_at: BTreeMap<(Bytes, Bytes), Revision>,
-    /// Those that a watch has followed.
-    watched_since_read: BTreeSet<(Bytes, Bytes)>,
+    /// The revision of each read, and its number.
+    read_log: ReadLog<(Revision, u64)>,
+    reads_so_far: u64,
+    /// By the key and the range end of each watch, the number of the last read before the latest.
+    watched_after: BTreeMap<(Bytes, Bytes), u64>,
 }
 
 impl Call {
@@ -151,22 +155,19 @@ impl Served {
             }
             HistoryEvent::Return { op, outcome } => {
                 let mut outcome = outcome.clone();
-                if let Outcome::Ok(Response::Range(range)) = &mut outcome {
-                    range.kvs = Vec::new();
-                }
                 let Some(call) = self.calls.get_mut(op) else { return };
+                if let (Request::Range(range), Outcome::Ok(Response::Range(found))) = (&call.request, &mut outcome) {
+                    found.kvs = if range.limit > 0 { Vec::from_iter(found.kvs.pop()) } else { Vec::new() };
+                }
                 if let Outcome::Ok(response) = &outcome {
                     self.leases.complete(call.at, call.client, response);
                 }
-                if let (Request::Range(range), Outcome::Ok(Response::Range(found))) = (&call.request, &outcome) {
-                    let revision =
-                        if range.revision > 0 { range.revision } else { found.header.map_or(0, |it| it.revision) };
-                    let keys = (range.key.clone(), range.range_end.clone());
-                    self.watched_since_read.remove(&keys);
-                    self.read_at.insert(keys, revision);
-                }
                 call.end = Some((now, outcome));
                 call.status = source().1;
+                if let Some(read) = call.reads().next() {
+                    self.reads_so_far += 1;
+                    self.read_log.record(&call.request, (read.revision, self.reads_so_far));
+                }
             }
             HistoryEvent::WatchOpen { watcher, client, request } => {
                 let keys = KeyRange::new(&request.key, &request.range_end);
@@ -174,8 +175,11 @@ impl Served {
                 let from = request.start_revision;
                 let first = if from > 0 { from } else { after + 1 };
                 let range = (request.key.clone(), request.range_end.clone());
-                let known = self.read_at.get(&range).copied().unwrap_or(0);
-                let is_first_since_read = known > 0 && self.watched_since_read.insert(range);
+                let previous = self.watched_after.insert(range, self.reads_so_far).unwrap_or(0);
+                let reads = || self.read_log.overlapping(&keys);
+                let known = reads().find(|(read, _)| *read == keys).map_or(0, |(_, (revision, _))| revision);
+                let recent = reads().filter(|(_, (_, number))| *number > previous).take(NEIGHBOURS_MAX);
+                let listed = recent.map(|(read, (revision, _))| (read, revision)).collect();
                 let watch = Watch {
                     at: now,
                     client: *client,
@@ -186,8 +190,9 @@ impl Served {
                     first,
                     next: first,
                     known,
-                    is_first_since_read,
+                    listed,
                     is_created: false,
+                    is_closed: false,
                     ended: None,
                     broken: None,
                     cut_by: None,
@@ -257,7 +262,12 @@ impl Served {
 
     /// Returns the changes that fell between a read of a watch's keys and that watch, which had no start revision.
     pub fn skipped_since_list<'a>(&'a self, watch: &'a Watch) -> impl Iterator<Item = (Nanos, &'a KeyValue)> {
-        self.wanted(watch, watch.known + 1, if watch.follows_list() { watch.first } else { 0 })
+        let oldest = watch.listed.iter().map(|(_, revision)| *revision).min().unwrap_or(0);
+        let changes = self.wanted(watch, oldest + 1, if watch.follows_list() { watch.first } else { 0 });
+        changes.filter(|(_, kv)| {
+            let reads = watch.listed.iter().filter(|(keys, _)| keys.contains(&kv.key));
+            reads.map(|(_, revision)| *revision).max().is_some_and(|revision| revision < kv.mod_revision)
+        })
     }
 
     /// Returns whether a watch has received a change of `key` at `revision` or later.
@@ -296,9 +306,9 @@ impl Watch {
         self.filters.len() == 2 && !self.is_created
     }
 
-    /// Returns whether it began at the newest revision, after the program had read its keys.
+    /// Returns whether it began at the newest revision, after the program had read any of its keys.
     pub fn follows_list(&self) -> bool {
-        self.from == 0 && self.is_first_since_read && self.is_created
+        self.from == 0 && !self.listed.is_empty() && self.is_created
     }
 
     /// Returns the compacted revision, if that has cancelled it.

@@ -4,12 +4,14 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
+use detcd_core::KeyRange;
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::WatchCreateRequest;
 use detcd_sim::scenario::FaultKind::{self, LeaseExpiry, LostReply, LostRequest, StaleMember, WatchCompact, WatchCut};
-use detcd_sim::sorted::{SortedMap, SortedSet};
+use detcd_sim::sorted::SortedMap;
 
 use crate::operations::key_ranges;
+use crate::read_log::ReadLog;
 
 /// The kinds that can be tied to a call. Those that find most bugs come first, and are tried first.
 pub(crate) const KINDS: [FaultKind; 6] = [LostReply, WatchCompact, WatchCut, LeaseExpiry, StaleMember, LostRequest];
@@ -57,6 +59,16 @@ impl FromStr for CallFault {
     }
 }
 
+/// What a program must be able to handle in a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Hazard {
+    FailedRead,
+    /// A write fails, but has taken effect.
+    LostReply,
+    /// A write fails in the same way, and has not.
+    LostWrite,
+}
+
 #[derive(Default)]
 pub(crate) struct CallFaults {
     /// The faults that have not struck yet.
@@ -70,12 +82,12 @@ pub(crate) struct CallFaults {
     pub has_dropped_calls: bool,
     /// Whether a `begin` has followed a `heal`, which has cancelled the planned faults for good.
     pub has_resumed: bool,
-    /// By case, fault and sort of call, whether that fault has hit such a call.
-    sorts: SortedMap<(usize, FaultKind, String), bool>,
+    /// By case, hazard and sort of call, whether such a call has met it.
+    sorts: SortedMap<(usize, Hazard, String), bool>,
     begins: usize,
     counts: SortedMap<&'static str, u32>,
-    /// The key and the range end of each read, while faults are tied to calls.
-    listed: SortedSet<(Bytes, Bytes)>,
+    /// The reads, while faults are tied to calls.
+    reads: ReadLog<()>,
 }
 
 impl CallFaults {
@@ -111,10 +123,8 @@ impl CallFaults {
     }
 
     pub fn name(&mut self, request: &Request) -> CallName {
-        if let Request::Range(range) = request
-            && (self.fitting.is_some() || !self.armed.is_empty())
-        {
-            self.listed.insert((range.key.clone(), range.range_end.clone()));
+        if self.fitting.is_some() || !self.armed.is_empty() {
+            self.reads.record(request, ());
         }
         self.count(request.name())
     }
@@ -126,10 +136,11 @@ impl CallFaults {
     }
 
     /// Counts a new watch, and returns whether a fault holds it back. That fits one that begins at the newest revision
-    /// after a read of its keys, because it misses a change between the two.
+    /// after a read of any of its keys, because it misses a change between the two.
     pub fn holds_back(&mut self, watch: &WatchCreateRequest) -> bool {
         let call = self.count(WATCH);
-        let fits = watch.start_revision == 0 && self.listed.contains(&(watch.key.clone(), watch.range_end.clone()));
+        let keys = KeyRange::new(&watch.key, &watch.range_end);
+        let fits = watch.start_revision == 0 && self.reads.overlapping(&keys).next().is_some();
         fits && self.offer(WatchCut, call, watch.key.clone())
     }
 
@@ -152,16 +163,16 @@ impl CallFaults {
         self.armed.iter().position(is_due).map(|index| self.armed.remove(index)).is_some()
     }
 
-    /// Notes whether a fault that fits a call has hit it, unless the call belongs to a setup or to final assertions.
-    pub fn note(&mut self, kind: FaultKind, call: CallName, request: &Request, is_hit: bool) {
+    /// Notes whether a call has met a hazard, unless the call belongs to a setup or to final assertions.
+    pub fn note(&mut self, hazard: Hazard, call: CallName, request: &Request, is_hit: bool) {
         if !self.is_healed && call.begins == self.begins {
-            *self.sorts.entry((call.begins, kind, sort_of(request))).or_default() |= is_hit;
+            *self.sorts.entry((call.begins, hazard, sort_of(request))).or_default() |= is_hit;
         }
     }
 
     /// Returns what [`CallFaults::note`] has collected.
-    pub fn sorts(&self) -> impl Iterator<Item = (FaultKind, &str, bool)> {
-        self.sorts.iter().map(|((_, kind, sort), is_hit)| (*kind, sort.as_str(), *is_hit))
+    pub fn sorts(&self) -> impl Iterator<Item = (Hazard, &str, bool)> {
+        self.sorts.iter().map(|((_, hazard, sort), is_hit)| (*hazard, sort.as_str(), *is_hit))
     }
 
     /// Returns the recorded faults. The calls of a loop are alike, so each sort of call comes once before any comes
@@ -179,9 +190,10 @@ impl CallFaults {
 }
 
 /// Names the calls that the same code is likely to make: by RPC and key directory, up to the first word with a digit.
-fn sort_of(request: &Request) -> String {
+pub(crate) fn sort_of(request: &Request) -> String {
     let ranges = key_ranges(request);
-    let key = ranges.first().map(|(keys, _)| String::from_utf8_lossy(keys.start())).unwrap_or_default();
+    let Some((keys, _)) = ranges.first() else { return request.name().into() };
+    let key = String::from_utf8_lossy(keys.start());
     let directory = key.rfind('/').filter(|at| *at > 0).map_or(&*key, |at| &key[..=at]);
     let words = directory.split_inclusive(|it: char| !it.is_alphanumeric());
     let stem = String::from_iter(words.take_while(|word| !word.contains(char::is_numeric)));

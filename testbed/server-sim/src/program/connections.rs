@@ -131,7 +131,9 @@ impl AsyncWrite for ProgramStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         // The program is done with the connection, so it will not notice a break.
-        self.mishap = None;
+        if self.mishap.take().is_some() {
+            self.world.emit(Event::Encountered(Encounter::Closed(self.stream.connection())));
+        }
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use detcd_scenarios::usage::UsageError;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::{Map, Value, json};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use tokio::process::{Child, Command};
 use tokio::sync::oneshot;
 
@@ -31,7 +31,7 @@ pub(super) struct Interrupt(Arc<AtomicUsize>);
 impl Interrupt {
     pub fn catch() -> Interrupt {
         let interrupt = Interrupt::default();
-        for signal in [SIGHUP, SIGINT, SIGTERM] {
+        for signal in [SIGHUP, SIGINT, SIGQUIT, SIGTERM] {
             let _ = signal_hook::flag::register_usize(signal, Arc::clone(&interrupt.0), 128 + signal as usize);
         }
         interrupt

@@ -94,15 +94,17 @@ fn serve_seeds(results: &mut Results<'_>, interrupt: &Interrupt) -> Result<(), U
     let mut reported = Default::default();
     for seed in args.seeds.map_or(args.seed..=args.seed, |seeds| seeds.start..=seeds.end - 1) {
         let (source, mut left_out) = adapt(&scenario, seed, "", lacking)?;
-        if args.each_call.is_some() && !scenario.steps.is_empty() {
-            left_out.insert("the steps".into());
+        let only = args.each_call.as_ref().map(|_| Selection::default()).or(args.only.clone());
+        // Faults of calls are meant to replace those of the default scenario.
+        let is_replaced = is_default && args.only != Some(Selection::default());
+        if !is_replaced && let Some(only) = &only {
+            left_out.extend(only.omissions(&source.scenario));
         }
         if !is_default {
             left_out.difference(&reported).for_each(|what| say(format!("left out {what}")));
         }
         reported.clone_from(&left_out);
         let declares_faults = declares_faults(&scenario, seed);
-        let only = args.each_call.as_ref().map(|_| Selection::default()).or(args.only.clone());
         let (source, timeout) = (Rc::new(source), args.timeout);
         let is_rerun = false;
         let trial = Trial { args, interrupt, runs, source, declares_faults, left_out, seed, only, is_rerun, timeout };

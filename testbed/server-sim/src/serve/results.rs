@@ -137,7 +137,9 @@ impl Results<'_> {
                 Verdict::Stopped => Status::Error,
             };
             let mut lines = case.explanation.clone();
-            if matches!(status, Status::Passed | Status::Skipped) && self.args.each_call.is_none() {
+            if case.is_recording {
+                lines.extend(self.coverage().line());
+            } else if matches!(status, Status::Passed | Status::Skipped) && self.args.each_call.is_none() {
                 lines.extend(case.coverage.line());
             }
             suite.add(&case.title, case.seconds, status, &case.verdict.to_string(), &lines.join("\n"));

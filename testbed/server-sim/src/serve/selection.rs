@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use detcd_scenarios::cli::args::parse_ms;
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::Scenario;
 use detcd_sim::faults::Episode;
 use detcd_sim::scenario::FaultKind;
 
@@ -47,6 +48,18 @@ pub(super) struct Selection(pub Vec<FaultName>);
 impl Selection {
     pub fn of_calls(&self) -> Vec<CallFault> {
         self.0.iter().filter_map(|name| if let FaultName::OfCall(fault) = name { Some(*fault) } else { None }).collect()
+    }
+
+    /// Names the steps and the kinds of faults of `scenario` of which nothing is selected.
+    pub fn omissions(&self, scenario: &Scenario) -> BTreeSet<String> {
+        let is_selected =
+            |kind| self.0.iter().any(|name| matches!(name, FaultName::Planned { kind: it, .. } if *it == kind));
+        let entries = scenario.faults.iter().flatten().filter(|entry| !entry.is_off() && !is_selected(entry.kind));
+        let mut names = BTreeSet::from_iter(entries.map(|entry| format!("the scenario's `{}`", entry.kind.name())));
+        if !scenario.steps.is_empty() && !self.0.contains(&FaultName::Steps) {
+            names.insert("each step".into());
+        }
+        names
     }
 
     /// Returns the IDs of the `planned` faults that are not selected.

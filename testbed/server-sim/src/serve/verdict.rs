@@ -110,6 +110,7 @@ impl Run<'_> {
             _ if let Some(why) = self.unready.as_ref().or(account.steps.unfinished.as_ref()) => why.clone(),
             _ if !tested.expects_faults || tested.faults_met > 0 => reason,
             _ if self.started.contains(&FaultName::Steps) => "no step had an effect on the program".into(),
+            0 if let Some(why) = account.refusals.first() => format!("a fault on demand was refused: {why}"),
             0 if trial.only.is_some() => "the fault did not take place".into(),
             0 => "the program ended before the first fault; --each-call injects faults into short tests".into(),
             _ if trial.only.is_some() || !trial.declares_faults => "no fault had an effect on the program".into(),

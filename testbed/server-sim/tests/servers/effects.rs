@@ -16,7 +16,7 @@ use crate::reruns::{Control, drive, drive_with_control, scenario};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns why a test with these fields in its scenario is inconclusive, if it is.
-fn why_inconclusive(fields: &str, body: impl AsyncFn(Sim) -> Outcome + Send + Sync + 'static) -> Option<String> {
+pub fn why_inconclusive(fields: &str, body: impl AsyncFn(Sim) -> Outcome + Send + Sync + 'static) -> Option<String> {
     let scenario = format!("name = 'x'\nwhy = ''\nprogram = {{}}\n{fields}");
     let test = Test::new("effects").scenario(&scenario).seeds(0..1).deny_inconclusive();
     let failure = test.shrink_runs(0).out(env!("CARGO_TARGET_TMPDIR")).find_failure(body)?;
@@ -24,7 +24,7 @@ fn why_inconclusive(fields: &str, body: impl AsyncFn(Sim) -> Outcome + Send + Sy
     Some(failure.violation)
 }
 
-async fn client_of(sim: Sim, member: usize) -> Outcome<Client> {
+pub async fn client_of(sim: Sim, member: usize) -> Outcome<Client> {
     Ok(sim.connect(&sim.endpoints()[member..=member], Some(ConnectOptions::new().with_timeout(SECOND))).await?)
 }
 
@@ -311,6 +311,7 @@ async fn an_entry_without_an_effect_and_what_is_left_out_are_listed_but_leave_a_
     let expected = [
         "no `lost-reply` (entry 2 of 2) had an effect on the program",
         "no `watch-cut` had an effect on the program",
+        "no put of \"k\" timed out without an effect",
         "fault `program-pause` was left out",
     ];
     assert!(result["verdict"] == "ok" && result["status"] == 0, "{result:#}");

@@ -5,6 +5,7 @@ mod effects;
 mod evidence;
 mod failure_files;
 mod following;
+mod noticed;
 mod operator;
 mod output_files;
 mod overload;

@@ -14,7 +14,7 @@ pub async fn drive(flags: &[&str], mut program: impl AsyncFnMut(Client) -> Outco
 }
 
 /// The control API's address.
-pub struct Control(String);
+pub struct Control(pub String);
 
 impl Control {
     pub async fn post(&self, path: &str) -> Outcome {
@@ -178,7 +178,10 @@ async fn the_fault_phase_begins_after_the_first_calls() -> Outcome {
         Ok(successes >= 20)
     };
     let result = drive(&[&file.path().to_string_lossy(), "--ready-after-calls=20"], program).await?;
-    assert!(result["verdict"] == "ok" && result["untested"] == json!([]), "{result:#}");
+    assert!(
+        result["verdict"] == "ok" && result["untested"] == json!(["no put of \"k\" timed out without an effect"]),
+        "{result:#}"
+    );
     Ok(())
 }
 
@@ -197,11 +200,15 @@ async fn a_pass_names_what_has_met_no_fault() -> Outcome {
         "no holder of \"chief\" lost its lease",
         "no lease of \"chief/\" (TTL 60 s) expired",
         "no watch of \"k\" was cut",
+        "no lease_grant lost its reply",
         "no txn of \"chief/\" lost its reply",
     ];
     for gap in expected.into_iter().chain(["fault `program-crash` was left out"]) {
         assert!(result["untested"].as_array().is_some_and(|all| all.contains(&json!(gap))), "{gap}: {result:#}");
-        assert!(result["summary"].as_str().is_some_and(|it| it.contains(gap)), "{gap}: {result:#}");
+        // The summary joins the calls that have the same gap.
+        let joined = "no lease_grant or txn of \"chief/\" lost its reply";
+        let clause = if gap.ends_with("its reply") { joined } else { gap };
+        assert!(result["summary"].as_str().is_some_and(|it| it.contains(clause)), "{gap}: {result:#}");
     }
     Ok(())
 }
@@ -252,9 +259,9 @@ async fn each_case_gets_its_faults_or_is_named() -> Outcome {
             }
             Ok(true)
         };
-        let result = drive_with_control(&["--each-call=lost-reply"], program).await?;
+        let result = drive_with_control(&["--each-call=lost-reply,lost-request"], program).await?;
         let count = |field: &str| result[field].as_array().map(Vec::len);
-        assert_eq!((count("runs"), count("untested")), (Some(1 + faults), Some(gaps)), "{result:#}");
+        assert_eq!((count("runs"), count("untested")), (Some(1 + 2 * faults), Some(gaps)), "{result:#}");
     }
     Ok(())
 }
@@ -302,7 +309,10 @@ async fn a_skip_a_missed_minimum_and_a_bound_without_samples_are_inconclusive() 
     let program = async |mut client: Client| Ok(client.put("k", "v", None).await.map(|_| true).or(Err("skip"))?);
     let result = drive(&["--each-call=lost-reply"], program).await?;
     assert_eq!(result["detail"], "the test has skipped itself");
-    assert_eq!(result["untested"], json!(["no put of \"k\" lost its reply"]));
+    assert_eq!(
+        result["untested"],
+        json!(["no put of \"k\" lost its reply", "no put of \"k\" timed out without an effect"])
+    );
 
     let file = scenario("")?;
     std::fs::write(&file, std::fs::read_to_string(&file)? + "\nexpect = { ops = 9, read_p99_ms_max = 9 }")?;
@@ -344,6 +354,8 @@ async fn a_pass_names_each_sort_of_call_and_each_case_that_no_fault_has_hit() ->
         "no range of \"/beat\" failed",
         "no case after the first `heal` got a planned fault; use --each-call",
         "no put of \"/orders/\" lost its reply",
+        "no put of \"/beat\" timed out without an effect",
+        "no put of \"/orders/\" timed out without an effect",
     ];
     assert_eq!(result["untested"], json!(expected));
     Ok(())

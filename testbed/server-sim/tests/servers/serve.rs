@@ -79,6 +79,7 @@ fn a_hang_and_a_signal_leave_a_report_json_and_junit_xml() {
     for (flag, last, status, verdict, element) in [
         ("--timeout=2s", "exec sleep 100", 124, "failed", "<failure message=\"failed: the command hangs"),
         ("--quiet", "kill $PPID; exec sleep 100", 143, "stopped", "<error message=\"stopped"),
+        ("--quiet", "kill -QUIT $PPID; exec sleep 100", 131, "stopped", "<error message=\"stopped"),
     ] {
         let (out, script) = (tempfile::tempdir().expect("a directory"), format!("echo last words $((6 * 7)); {last}"));
         let mut command = Command::new(PROGRAM);

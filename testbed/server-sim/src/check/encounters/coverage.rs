@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use detcd_core::types::Revision;
 use detcd_sim::history::Nanos;
-use detcd_sim::scenario::FaultKind;
 use detcd_sim::sorted::SortedMap;
 use detcd_sim::tested::Tested;
 
-use super::{Encounters, Symptom, Tally};
+use super::{Encounters, Symptom};
 use crate::check::leases::Role;
 use crate::check::names;
+use crate::host::call_faults::{Hazard, sort_of};
 use crate::host::world::World;
 use crate::operations::serializable_keys;
 
@@ -34,8 +34,12 @@ impl Coverage {
     /// Adds the calls of a run.
     pub fn add_calls(&mut self, world: &World) {
         let calls = &world.tap.lock().calls;
-        for (kind, sort, is_hit) in calls.sorts() {
-            let gap = if kind == FaultKind::LostReply { "no {} lost its reply" } else { "no {} failed" };
+        for (hazard, sort, is_hit) in calls.sorts() {
+            let gap = match hazard {
+                Hazard::FailedRead => "no {} failed",
+                Hazard::LostReply => "no {} lost its reply",
+                Hazard::LostWrite => "no {} timed out without an effect",
+            };
             self.note(gap, sort.into(), is_hit);
         }
         if calls.has_dropped_calls {
@@ -86,12 +90,13 @@ impl Coverage {
 }
 
 impl Encounters {
-    pub(super) fn coverage(&self, tally: &Tally) -> Coverage {
+    pub(super) fn coverage(&self) -> Coverage {
         let mut coverage = Coverage::default();
         self.note_leases(&mut coverage);
         self.note_watches(&mut coverage);
-        if self.served.calls.values().any(|call| !serializable_keys(&call.request).is_empty()) {
-            coverage.note("no {} was stale", "serializable read".into(), tally.of(Symptom::StaleRead) > 0);
+        for call in self.served.calls.values().filter(|call| !serializable_keys(&call.request).is_empty()) {
+            let is_stale = matches!(self.symptom_of_call(call), Some((Symptom::StaleRead, _)));
+            coverage.note("no serializable {} was stale", sort_of(&call.request), is_stale);
         }
         coverage
     }

@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use detcd_core::KeyRange;
-use detcd_core::api::{Request, Response};
+use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
+use detcd_core::proto::mvccpb::KeyValue;
+use detcd_core::types::Revision;
 use detcd_sim::history::{Nanos, Outcome};
 
 use super::story::{Effect, Harm};
@@ -13,18 +15,27 @@ use crate::check::mistakes::REACT_WITHIN;
 use crate::check::names::{self, quoted, seconds};
 use crate::check::served::Watch;
 use crate::host::world::SECOND;
-use crate::operations::{conditions, kvs, operations};
+use crate::operations::{conditions, executed_ranges, key_ranges, kvs, operations, would_return};
 
 fn is_refused_keepalive(call: &Call, id: i64) -> bool {
     matches!(call.response(), Some(Response::LeaseKeepAlive(it)) if it.id == id && it.ttl <= 0)
+}
+
+/// Returns whether a call gives up the lease or its keys, as a cleanup does. A program that is done with a lease has
+/// nothing left to handle.
+fn is_release(call: &Call, expired: &Expired) -> bool {
+    let deletes_own =
+        |(keys, is_write): &(KeyRange, bool)| *is_write && expired.lease.keys.iter().any(|key| keys.contains(key));
+    let has_put = operations(&call.request).iter().any(|it| matches!(it, Op::RequestPut(_)));
+    matches!(call.request, Request::LeaseRevoke(_)) || !has_put && key_ranges(&call.request).iter().any(deletes_own)
 }
 
 /// Returns whether the outcome of a call shows that the lease is gone.
 fn reveals(call: &Call, expired: &Expired) -> bool {
     let is_own = |key: &Bytes| expired.lease.keys.contains(key);
     match (&call.request, call.end.as_ref().map(|(_, outcome)| outcome)) {
-        (Request::LeaseRevoke(revoke), Some(Outcome::Failed(_))) => revoke.id == expired.id,
-        (request, Some(Outcome::Failed(_))) => {
+        _ if is_release(call, expired) => false,
+        (request, Some(Outcome::Failed(Status::LeaseNotFound))) => {
             operations(request).iter().any(|it| matches!(it, Op::RequestPut(put) if put.lease == expired.id))
         }
         (_, Some(Outcome::Ok(Response::LeaseTimeToLive(it)))) => it.id == expired.id && it.ttl < 0,
@@ -50,12 +61,28 @@ impl Encounters {
 
     /// Returns whether a reply or an event has shown the expiry to any of the program's connections.
     pub(super) fn is_seen(&self, expired: &Expired) -> bool {
-        let reads_a_key = |call: &Call| {
-            let mut later = call.reads().filter(|read| read.revision > expired.after);
-            later.any(|read| expired.lease.keys.iter().any(|key| read.keys.contains(key)))
-        };
-        self.calls_since(expired).any(|call| reveals(call, expired) || reads_a_key(call))
+        self.calls_since(expired).any(|call| reveals(call, expired))
             || self.served.watches.values().any(|watch| self.has_shown(watch, expired))
+            || expired.lease.versions.values().any(|kv| self.is_found_missing(expired, kv))
+    }
+
+    /// Returns whether a read or a comparison has missed a key that the expiry has deleted, before it was put again.
+    fn is_found_missing(&self, expired: &Expired, kv: &KeyValue) -> bool {
+        let mut later = self.served.revisions.range(expired.after + 1..).flat_map(|(_, (_, events))| kvs(events));
+        let restored = later.find(|it| it.key == kv.key && it.version > 0);
+        let absence = expired.after + 1..restored.map_or(Revision::MAX, |it| it.mod_revision);
+        self.calls_since(expired).filter(|call| !is_release(call, expired)).any(|call| {
+            let Some(response) = call.response() else { return false };
+            // A transaction reads the state before its own write.
+            let current = response.header().map_or(0, |it| it.revision) - Revision::from(call.written().is_some());
+            let mut compared = conditions(&call.request).iter().map(|it| KeyRange::new(&it.key, &it.range_end));
+            let is_compared = absence.contains(&current) && compared.any(|keys| keys.contains(&kv.key));
+            is_compared
+                || executed_ranges(&call.request, response).into_iter().any(|(range, found)| {
+                    let revision = if range.revision > 0 { range.revision } else { current };
+                    absence.contains(&revision) && would_return(range, found, kv)
+                })
+        })
     }
 
     /// Returns whether a reply or an event has shown the expiry to the lease's own client.
@@ -67,8 +94,11 @@ impl Encounters {
             || self.served.watches.values().any(|watch| is_own(watch) && self.has_shown(watch, expired))
     }
 
+    /// Returns the calls after an expiry, up to that of the next lease with the same ID.
     fn calls_since(&self, expired: &Expired) -> impl DoubleEndedIterator<Item = &Call> {
-        self.served.calls.values().filter(|call| ended_at(call) >= expired.at)
+        let next = self.served.leases.expired.iter().find(|it| it.id == expired.id && it.at > expired.at);
+        let until = next.map_or(Nanos::MAX, |it| it.at);
+        self.served.calls.values().filter(move |call| ended_at(call) >= expired.at && call.at < until)
     }
 
     fn has_shown(&self, watch: &Watch, expired: &Expired) -> bool {

@@ -186,7 +186,7 @@ impl Encounters {
             }
             Encounter::CallOrphaned(op) => _ = self.served.calls.get_mut(&op).map(|call| call.has_lost_member = true),
             Encounter::WatchBroken(watcher, end) => {
-                let Some(watch) = self.served.watches.get_mut(&watcher) else { return };
+                let Some(watch) = self.served.watches.get_mut(&watcher).filter(|it| !it.is_closed) else { return };
                 watch.broken.get_or_insert((now, None));
                 match end {
                     WatchEnd::Cut(index) => watch.cut_by = Some(index),
@@ -202,6 +202,10 @@ impl Encounters {
             Encounter::LeaseChosen(index, lease) => self.served.leases.aim_at(lease, index),
             Encounter::Halted(index, client) => self.halts.push((index, client)),
             Encounter::Connection(mishap) => self.add_mishap(mishap),
+            Encounter::Closed(connection) => {
+                let watches = self.served.watches.values_mut().filter(|it| it.route.connection == connection);
+                watches.for_each(|watch| watch.is_closed = true);
+            }
             Encounter::DemandRefused(why) => self.refusals.push(why),
         }
     }
@@ -300,7 +304,7 @@ impl Encounters {
             tally,
             faults_met: faults.iter().filter(|((is_met, ..), _)| *is_met).count(),
             faults: faults.into_iter().map(|(_, episode)| episode).collect(),
-            coverage: self.coverage(&tally),
+            coverage: self.coverage(),
             has_expiry: !expired.is_empty(),
             has_early_expiry: expired.iter().any(|it| it.early_by() >= SECOND),
             has_broken_watch: self.served.watches.values().any(|watch| watch.broken.is_some()),

@@ -5,17 +5,19 @@ use std::fmt;
 
 use bytes::Bytes;
 use detcd_core::api::{Code, Request, Status};
+use detcd_core::proto::mvccpb::KeyValue;
 use detcd_core::types::Revision;
 use detcd_sim::history::{MS, Nanos, Outcome};
 use detcd_sim::machine::MachineId;
-use detcd_sim::scenario::FaultKind::{Delay, FastForward, LostReply, LostRequest, NoSpace, StaleMember};
-use detcd_sim::sorted::SortedMap;
+use detcd_sim::scenario::FaultKind::{Delay, FastForward, LostReply, LostRequest, NoSpace, ProgramCrash, StaleMember};
+use detcd_sim::sorted::{SortedMap, SortedSet};
 
 use super::causes::{Fault, Reach};
 use super::{Encounters, Hold, Wait};
 use crate::check::leases::Expired;
 use crate::check::served::{Call, Watch};
 use crate::event::{Mishap, MishapKind};
+use crate::host::world::SECOND;
 use crate::operations::{kvs, serializable_keys};
 
 /// A wait is a delay if it takes this long, and [`DELAY_FACTOR`] times as long as the fastest without a fault.
@@ -138,8 +140,19 @@ impl Encounters {
     fn has_halted(&self, index: usize, is_whole_command: bool) -> bool {
         let fault = &self.causes.faults[&index];
         let silence = fault.from + HALT_NOTICE..fault.to.unwrap_or(Nanos::MAX);
-        let goes_on = is_whole_command && self.served.calls.values().any(|call| silence.contains(&call.at));
-        fault.episode.kind != FastForward && !goes_on
+        let calls = || self.served.calls.values();
+        let goes_on = || calls().any(|call| silence.contains(&call.at));
+        // The next start of a command has none of the connections of the last.
+        let survives = || {
+            let earlier = SortedSet::from_iter(calls().filter(|it| it.at < fault.from).map(|it| it.route.connection));
+            calls().any(|call| call.at >= silence.start && earlier.contains(&call.route.connection))
+        };
+        match fault.episode.kind {
+            FastForward => false,
+            _ if !is_whole_command => true,
+            ProgramCrash => !goes_on() && !survives(),
+            _ => !goes_on(),
+        }
     }
 
     fn is_delay(&self, machine: MachineId, wait: Wait, time: Nanos) -> bool {
@@ -188,15 +201,27 @@ impl Encounters {
         (!causes.is_empty()).then_some((symptom, causes))
     }
 
-    /// Returns the revision and key of the first change that a serializable read has missed.
+    /// Returns the revision and key of the first change that a serializable read has missed, and that would have
+    /// changed its result.
     pub(super) fn missed_by(&self, call: &Call) -> Option<(Revision, Bytes)> {
         let seen = call.response()?.header()?.revision;
         let ranges = serializable_keys(&call.request);
         if ranges.is_empty() || seen >= call.after {
             return None;
         }
-        let mut later = self.served.revisions.range(seen + 1..=call.after).flat_map(|(_, (_, events))| kvs(events));
-        later.find(|kv| ranges.iter().any(|keys| keys.contains(&kv.key))).map(|kv| (kv.mod_revision, kv.key.clone()))
+        let later = self.served.revisions.range(seen + 1..=call.after).flat_map(|(_, (_, events))| kvs(events));
+        // By key, its first and its last change.
+        let mut changes = SortedMap::<&Bytes, (&KeyValue, &KeyValue)>::new();
+        for kv in later.filter(|kv| ranges.iter().any(|keys| keys.contains(&kv.key))) {
+            changes.entry(&kv.key).or_insert((kv, kv)).1 = kv;
+        }
+        let is_count = matches!(&call.request, Request::Range(range) if range.count_only);
+        let differs = |(first, last): &&(&KeyValue, &KeyValue)| {
+            let existed = first.version != 1;
+            let exists = last.version > 0;
+            if is_count { existed != exists } else { existed || exists }
+        };
+        changes.values().filter(differs).map(|(first, _)| (first.mod_revision, first.key.clone())).min()
     }
 
     /// Returns the faults that have broken a connection between `from` and `to`. The program may notice a little later.
@@ -258,10 +283,17 @@ impl Encounters {
             let clocks = || self.causes.anywhere(from, at, |it| it.reach == Reach::Clock);
             return or_else(Vec::from_iter(lease.aimed_by), clocks);
         }
-        let has_halted = |(index, client): &&(usize, _)| {
+        let has_halted = |(index, client): &&(usize, Option<_>)| {
             let fault = &self.causes.faults[index];
             let is_holder = lease.is_renewed && Option::is_none_or(*client, |it| lease.clients.contains(&it));
-            fault.overlaps(from, at) && (is_holder || fault.episode.kind == FastForward)
+            // A lease that is never renewed runs out anyway, so a short skip does not explain that.
+            let skipped = fault.to.unwrap_or(at).saturating_sub(fault.from);
+            let is_hastened = fault.overlaps(at, at) || 2 * skipped >= lease.ttl_s as u64 * SECOND;
+            fault.overlaps(from, at)
+                && match fault.episode.kind {
+                    FastForward => is_holder || is_hastened,
+                    _ => is_holder && self.has_halted(*index, client.is_none()),
+                }
         };
         if let Some(index) = lease.withheld_by.or(self.halts.iter().rfind(has_halted).map(|(index, _)| *index)) {
             return vec![index];

@@ -3,7 +3,7 @@
 use detcd_core::proto::mvccpb::KeyValue;
 
 use super::{Served, names};
-use crate::check::served::{NEIGHBOURS_MAX, Read, Watch};
+use crate::check::served::{Call, NEIGHBOURS_MAX, Read, Watch};
 
 /// Describes the gaps of a program that has ended.
 pub(super) fn find(served: &Served) -> Vec<String> {
@@ -13,7 +13,13 @@ pub(super) fn find(served: &Served) -> Vec<String> {
         let is_live = |it: &&Watch| it.is_created && it.compacted().is_none();
         let Some(next) = served.successors(*id).find(is_live) else { continue };
         let mut missed = served.missed(broken, next.first).take(NEIGHBOURS_MAX);
-        let Some((_, kv)) = missed.find(|(_, kv)| !is_known(served, &reads, kv)) else { continue };
+        // A program that watches from its own write on knows the keys that it has written.
+        let own_write = served.calls.values().rev().filter_map(Call::written).find(|it| it + 1 == next.from);
+        let is_overwritten =
+            |kv: &KeyValue| own_write.is_some_and(|it| served.changes(it).any(|own| own.key == kv.key));
+        let Some((_, kv)) = missed.find(|(_, kv)| !is_overwritten(kv) && !is_known(served, &reads, kv)) else {
+            continue;
+        };
         gaps.push(format!(
             "watch gap: {} began again at revision {}, and no watch or read has shown the change of {} at revision {}",
             names::watch(next),

@@ -24,10 +24,11 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
 
 use self::watches::WatchStream;
-use super::call_faults::{CallFaults, CallName};
+use super::call_faults::{CallFaults, CallName, Hazard};
 use super::world::World;
 use crate::event::{Encounter, Event, Route};
-use crate::operations::{conditions, key_ranges, operations, range_responses, serializable_keys, written_revision};
+use crate::operations::{conditions, is_read, key_ranges, operations, overlaps, range_responses};
+use crate::operations::{serializable_keys, written_revision};
 
 /// The numbers and IDs of the faults that are tied to calls start here, above those of faults on demand.
 pub(crate) const FIRST_OF_CALLS: u32 = 2_000_000_000;
@@ -236,10 +237,12 @@ impl<'a> Operation<'a> {
     }
 
     async fn perform(&self, reply: Reply<'_>) -> Result<Response, Status> {
-        let Caller { world, machine, .. } = self.caller;
         if let Request::LeaseKeepAlive(renewal) = &self.request {
             self.withhold(renewal.id).await;
         } else if (self.uses_up(LostRequest) || self.offer(LostRequest).is_some()) && self.caller.is_armed() {
+            if !is_read(&self.request) {
+                self.note(Hazard::LostWrite, true);
+            }
             return Err(Status::Timeout);
         }
         let cut = [WatchCompact, WatchCut].into_iter().filter(|_| self.is_watched()).find_map(|kind| self.offer(kind));
@@ -256,21 +259,25 @@ impl<'a> Operation<'a> {
         let has_effect = has_written || self.request.is_write() && operations(&self.request).is_empty();
         let is_struck = has_written && self.uses_up(LostReply) || has_effect && self.offer(LostReply).is_some();
         let is_lost = is_struck && self.caller.is_armed();
-        if has_written {
-            world.tap.lock().calls.note(LostReply, self.name, &self.request, is_lost);
+        if has_effect {
+            self.note(Hazard::LostReply, is_lost);
+            self.note(Hazard::LostWrite, false);
         }
         if is_lost {
             return Err(Status::Timeout);
         }
-        match self.stale(&response, *machine) {
+        match self.stale(&response, self.caller.machine) {
             Some(stale) if self.offer(StaleMember).is_some() && self.caller.is_armed() => Ok(stale),
             _ => Ok(response),
         }
     }
 
+    fn note(&self, hazard: Hazard, is_met: bool) {
+        self.caller.world.tap.lock().calls.note(hazard, self.name, &self.request, is_met);
+    }
+
     fn is_watched(&self) -> bool {
         let (ranges, state) = (key_ranges(&self.request), self.caller.world.tap.lock());
-        let overlaps = |a: &KeyRange, b: &KeyRange| a.contains(b.start()) || b.contains(a.start());
         ranges.iter().any(|(keys, is_write)| *is_write && state.watched.values().any(|it| overlaps(it, keys)))
     }
 
@@ -310,9 +317,8 @@ impl<'a> Operation<'a> {
 
 impl Drop for Operation<'_> {
     fn drop(&mut self) {
-        if matches!(self.request, Request::Range(_)) {
-            let has_failed = self.outcome == Outcome::Unknown;
-            self.caller.world.tap.lock().calls.note(LostRequest, self.name, &self.request, has_failed);
+        if is_read(&self.request) {
+            self.note(Hazard::FailedRead, self.outcome == Outcome::Unknown);
         }
         if self.caller.is_member_dead() {
             self.caller.report(Encounter::CallOrphaned(self.op));
