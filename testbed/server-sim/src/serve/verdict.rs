@@ -112,6 +112,9 @@ impl Run<'_> {
             _ if self.started.contains(&FaultName::Steps) => "no step had an effect on the program".into(),
             0 if let Some(why) = account.refusals.first() => format!("a fault on demand was refused: {why}"),
             0 if trial.only.is_some() => "the fault did not take place".into(),
+            0 if trial.source.scenario.faults.as_ref().is_none_or(Vec::is_empty) && !tested.left_out.is_empty() => {
+                "each fault of the scenario was left out".into()
+            }
             0 => "the program ended before the first fault; --each-call injects faults into short tests".into(),
             _ if trial.only.is_some() || !trial.declares_faults => "no fault had an effect on the program".into(),
             _ => "no fault had an effect on the program; try more --seeds, or --each-call".into(),

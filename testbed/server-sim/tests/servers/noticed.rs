@@ -71,6 +71,7 @@ async fn a_signal_that_reaches_only_a_wrapper_is_not_met() -> Outcome {
     )?;
     for (result, verdict) in [(paused, "ok"), (busy, "inconclusive"), (killed, "ok"), (survivor, "inconclusive")] {
         assert_eq!(result["verdict"], verdict, "{result:#}");
+        assert_eq!(result["runs"][0]["story"].to_string().contains("the command was"), verdict == "ok", "{result:#}");
     }
     Ok(())
 }
@@ -344,5 +345,40 @@ async fn the_junit_xml_of_each_call_names_what_was_not_tested() -> Outcome {
     drive(&["--each-call", "--max-runs=1", "--junit", &path.to_string_lossy()], program).await?;
     let xml = std::fs::read_to_string(path)?;
     assert!(xml.contains("--max-runs left out 1 of the faults"), "{xml}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_lock_that_nobody_takes_over_is_named() -> Outcome {
+    for is_rival_late in [false, true] {
+        let program = async |mut client: Client| {
+            let contend = async |client: &mut Client| {
+                let lease = client.lease_grant(60, None).await?.id();
+                let key = format!("l/{lease:x}");
+                let put = TxnOp::put(&*key, "", Some(PutOptions::new().with_lease(lease)));
+                client.txn(Txn::new().when([Compare::version(key, CompareOp::Equal, 0)]).and_then([put])).await
+            };
+            contend(&mut client).await?;
+            contend(&mut client).await?;
+            // The fault ends the leases of the holder and of the waiter.
+            client.get("l/", Some(GetOptions::new().with_prefix())).await?;
+            if is_rival_late {
+                contend(&mut client).await?;
+            }
+            Ok(true)
+        };
+        let result = drive(&["--only=lease-expiry@range:1"], program).await?;
+        let is_named = is_untested(&result, "nobody took over \"l\" after its holder's lease had expired");
+        assert_eq!(is_named, !is_rival_late, "{result:#}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_scenario_whose_faults_are_all_left_out_says_so() -> Outcome {
+    let file = scenario("{ kind = 'program-pause', at_ms = 0, duration_ms = 10 }")?;
+    let program = async |mut client: Client| Ok(client.put("k", "v", None).await.is_ok());
+    let result = drive(&[&file.path().to_string_lossy()], program).await?;
+    assert_eq!(result["detail"], "each fault of the scenario was left out", "{result:#}");
     Ok(())
 }

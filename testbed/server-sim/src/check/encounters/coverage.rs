@@ -106,7 +106,10 @@ impl Encounters {
         let leases = &self.served.leases;
         // An abandoned lease tests nothing.
         let by_faults = Vec::from_iter(leases.expired.iter().filter(|it| !self.causes_of_expiry(it).is_empty()));
-        by_faults.iter().for_each(|expired| self.note_unseen_expiry(expired, coverage));
+        for expired in &by_faults {
+            self.note_unseen_expiry(expired, coverage);
+            self.note_takeover(expired, coverage);
+        }
         let hit = Vec::from_iter(by_faults.iter().flat_map(|expired| expired.roles()));
         for role in leases.roles() {
             let (gap, name) = match &role {

@@ -120,6 +120,29 @@ impl Encounters {
         coverage.note("no reply showed the expiry of {}", name, is_seen);
     }
 
+    /// A lock is at risk only while a rival has it. One whose lease the same fault has ended does not count.
+    pub(super) fn note_takeover(&self, expired: &Expired, coverage: &mut Coverage) {
+        let leases = &self.served.leases;
+        let causes = self.causes_of_expiry(expired);
+        let is_spared = |key: &Bytes, created_after: Revision| {
+            let mut with_key =
+                leases.expired.iter().filter(|it| it.after >= created_after && it.lease.keys.contains(key));
+            with_key.next().is_none_or(|it| self.causes_of_expiry(it) != causes)
+        };
+        for place in expired.places.iter().filter(|place| place.behind.is_none()) {
+            let later = self.served.revisions.range(expired.after + 1..).flat_map(|(_, (_, events))| kvs(events));
+            let mut contenders =
+                later.filter(|kv| kv.version == 1 && leases.lock_keys.get(&kv.key) == Some(&place.lock));
+            let is_taken = place.before.as_ref().is_some_and(|key| is_spared(key, expired.after))
+                || contenders.any(|kv| is_spared(&kv.key, kv.mod_revision));
+            coverage.note(
+                "nobody took over {} after its holder's lease had expired",
+                names::lock(&place.lock),
+                is_taken,
+            );
+        }
+    }
+
     fn effect_on_lease(&self, expired: &Expired) -> Option<Effect> {
         let Expired { at, ref lease, .. } = *expired;
         let early_s = expired.early_by() / SECOND;

@@ -20,6 +20,7 @@ use detcd_core::{KeyRange, NodeStatus};
 use detcd_sim::faults::{Episode, Links};
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, WatcherId};
 use detcd_sim::machine::MachineId;
+use detcd_sim::scenario::FaultKind;
 use detcd_sim::sorted::SortedMap;
 
 use self::causes::{Causes, Reach};
@@ -277,6 +278,24 @@ impl Encounters {
         self.noticed_mishaps().filter_map(effect).collect()
     }
 
+    fn effects_on_the_command(&self) -> Vec<Effect> {
+        let effect = |(index, _): &(usize, _)| {
+            let fault = &self.causes.faults[index];
+            let (what, sequel) = match fault.episode.kind {
+                FaultKind::ProgramCrash => ("killed", "started again"),
+                _ => ("paused", "continued"),
+            };
+            let mut text = format!("the command was {what} at {}{}", seconds(fault.from), self.cause(&[*index]));
+            text.extend(fault.to.map(|to| format!(", and {sequel} at {}", seconds(to))));
+            Effect { at: fault.from, text, sort: "halts", harm: Harm::Possible, fault: Some(fault.episode) }
+        };
+        self.halts
+            .iter()
+            .filter(|(index, client)| client.is_none() && self.has_halted(*index, true))
+            .map(effect)
+            .collect()
+    }
+
     pub fn account(&self) -> Account {
         let mut tally = Tally::default();
         let mut met = BTreeSet::new();
@@ -289,6 +308,7 @@ impl Encounters {
             self.effects_on_watches(),
             self.effects_on_leases(),
             self.effects_on_connections(),
+            self.effects_on_the_command(),
         ];
         let effects = effects.concat();
         let harm = |episode: Episode| effects.iter().filter(|it| it.fault == Some(episode)).map(|it| it.harm).max();
