@@ -28,7 +28,6 @@ mod overload;
 mod pki;
 mod procedures;
 mod program;
-mod read_log;
 mod run;
 #[doc(hidden)]
 pub mod serve;

@@ -14,8 +14,7 @@ use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, WatcherId
 
 use super::leases::{Expired, Leases, Place};
 use crate::event::Route;
-use crate::operations::{conditions, key_ranges, kvs, written_revision};
-use crate::read_log::ReadLog;
+use crate::operations::{ReadLog, conditions, key_ranges, kvs, written_revision};
 
 /// How many calls are kept. `serve` may run for days.
 const CALLS_MAX: usize = 100_000;

@@ -10,8 +10,7 @@ use detcd_core::proto::etcdserverpb::WatchCreateRequest;
 use detcd_sim::scenario::FaultKind::{self, LeaseExpiry, LostReply, LostRequest, StaleMember, WatchCompact, WatchCut};
 use detcd_sim::sorted::SortedMap;
 
-use crate::operations::key_ranges;
-use crate::read_log::ReadLog;
+use crate::operations::{ReadLog, key_ranges};
 
 /// The kinds that can be tied to a call. Those that find most bugs come first, and are tried first.
 pub(crate) const KINDS: [FaultKind; 6] = [LostReply, WatchCompact, WatchCut, LeaseExpiry, StaleMember, LostRequest];

@@ -60,9 +60,15 @@ fn entries(plan: &Plan, account: &Account, is_selection: bool) -> Vec<Entry> {
 pub(crate) fn judge(asked: &Asked<'_>, plan: &Plan, account: &mut Account, report: &RunReport) -> Tested {
     let entries = entries(plan, account, asked.is_selection);
     entries.iter().for_each(|entry| account.coverage.note(NO_EFFECT, entry.name.clone(), entry.is_met));
+    let step_of = |fault: &Episode| fault.id.wrapping_sub(FIRST_DEMANDED) as usize;
+    let line_of = |fault: &Episode| plan.script.steps.get(step_of(fault)).map(|step| step.line.unwrap_or(1));
     for (index, fault) in account.faults.iter().enumerate().filter(|(_, fault)| !is_planned(fault)) {
-        let origin = match plan.script.steps.get(fault.id.wrapping_sub(FIRST_DEMANDED) as usize) {
-            Some(step) => format!("in line {}", step.line.unwrap_or(1)),
+        let is_alike = |it: &Episode| it.id != fault.id && it.kind == fault.kind && line_of(it) == line_of(fault);
+        let origin = match line_of(fault) {
+            Some(line) if account.faults.iter().any(is_alike) => {
+                format!("in line {line} (step {})", step_of(fault) + 1)
+            }
+            Some(line) => format!("in line {line}"),
             None if is_demanded(fault) => "on demand".into(),
             None => "of a call".into(),
         };

@@ -7,7 +7,7 @@ use detcd_core::KeyRange;
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 
-use crate::operations::{conditions, operations, overlaps};
+use super::{conditions, operations, overlaps};
 
 /// What is known about the latest read of each key and range.
 #[derive(Default)]

@@ -1,5 +1,7 @@
 //! What a request may do to the keys, and whether it has changed any.
 
+mod read_log;
+
 use detcd_core::KeyRange;
 use detcd_core::api::validate::is_serializable;
 use detcd_core::api::{Request, Response};
@@ -9,6 +11,8 @@ use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
 use detcd_core::proto::etcdserverpb::{Compare, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use detcd_core::proto::mvccpb::{Event, KeyValue};
 use detcd_core::types::Revision;
+
+pub(crate) use self::read_log::ReadLog;
 
 /// Returns the reads, puts and deletions in all branches of a request.
 pub(crate) fn operations(request: &Request) -> Vec<Op> {
