@@ -3,6 +3,8 @@
 //! A runner only says which planned operation a call or a watcher belongs to. The meter finds the others in the plan,
 //! so no runner can drop an operation unnoticed.
 
+use std::collections::BTreeSet;
+
 use detcd_core::api::{Code, Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{TxnRequest, WatchResponse, request_op::Request as Op};
 use detcd_core::types::Revision;
@@ -41,8 +43,8 @@ pub struct Meter {
     recoveries: [Recoveries; 2],
     /// When the runner has ended the remaining faults. A later success does not show that the cluster survives them.
     healed_at: Option<Nanos>,
-    /// The kinds of the faults whose times the author has chosen.
-    timed_kinds: Vec<FaultKind>,
+    /// The kind of each entry whose times the author has chosen, and whether it repeats.
+    timed_kinds: Vec<(FaultKind, bool)>,
     due_times: DueTimes,
     committed_at: SortedMap<Revision, Nanos>,
     watchers: SortedMap<WatcherId, Due>,
@@ -197,7 +199,8 @@ impl Meter {
         self.tallies.all.counts.warmup_ms = plan.script.begins_at / MS;
         let load_end = plan.heal_at.min(now);
         let is_timed = |spec: &&FaultSpec| plan.has_exact_faults && spec.per_minute.is_none() && spec.when.is_none();
-        self.timed_kinds = plan.templates.iter().filter(is_timed).map(|spec| spec.kind).collect();
+        let repeats = |spec: &FaultSpec| spec.at_ms.as_ref().is_some_and(|times| times.len() > 1);
+        self.timed_kinds = plan.templates.iter().filter(is_timed).map(|spec| (spec.kind, repeats(spec))).collect();
         self.healed_at = (!plan.ops.is_empty()).then_some(plan.heal_at);
         for op in plan.ops.iter().take_while(|op| op.at <= now).filter(|op| is_assigned(op)) {
             let end = match op.kind {
@@ -384,9 +387,14 @@ impl Meter {
     fn decisive_start(&self) -> Option<Nanos> {
         let faults = self.background.faults.values().map(|fault| fault.start);
         let starts = faults.chain(self.background.disruptions.iter().copied());
-        let timed = self.background.faults.values().filter(|fault| self.timed_kinds.contains(&fault.kind));
+        // The last repetition of `every` may be just before the end, too.
+        let decisive_of = |(kind, repeats): &(FaultKind, bool)| {
+            let own = self.background.faults.values().filter(|fault| fault.kind == *kind);
+            let own = BTreeSet::from_iter(own.map(|fault| fault.start));
+            own.iter().nth_back(usize::from(*repeats)).copied()
+        };
         if self.tallies.all.counts.steps.is_empty() {
-            timed.map(|fault| fault.start).max().or(starts.min())
+            self.timed_kinds.iter().filter_map(decisive_of).max().or(starts.min())
         } else {
             starts.max()
         }

@@ -21,7 +21,7 @@ pub(super) struct DueTimes {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sampling {
     faults: Vec<SampledFault>,
-    /// Whether all keepalives were due before the first fault.
+    /// Whether all keepalives were due before the decisive fault.
     pub(super) lacks_keepalives: bool,
     /// Whether no watcher got an event after the decisive fault. The events that it has missed are then no samples.
     pub(super) lacks_events: bool,
@@ -56,10 +56,9 @@ impl DueTimes {
             duration_ms: fault.end.unwrap_or(load_end).saturating_sub(fault.start) / MS,
             waits_ms: self.by_class.each_ref().map(|times| wait_ms(times, fault.start)),
         });
-        let first_start = background.faults.values().map(|fault| fault.start).min();
         Sampling {
             faults: faults.collect(),
-            lacks_keepalives: self.last_keepalive < first_start,
+            lacks_keepalives: self.last_keepalive < decisive_start,
             lacks_events: decisive_start.is_some() && self.last_event <= decisive_start,
         }
     }

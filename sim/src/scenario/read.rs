@@ -389,16 +389,23 @@ impl<'a> Reader<'a> {
         add_omitted(workload, DeTable::parse(preset.fields()).expect("a preset is TOML").into_inner(), &name.span());
     }
 
-    /// Beside steps, `[server]` draws no obstacles unless it asks for them: they would change what the steps get.
+    /// Beside steps, `[server]` draws no obstacles unless it asks for them: they would change what the steps get. Nor
+    /// does it add a crash to the start that ends a timed fault.
     fn calm_server(&mut self) {
         const CALM: &str = "dead_address_permille = 0\nfirewall_permille = 0\ninterrupted_starts_permille = 0\n\
             drills_permille = 0\ndisaster_permille = 0\nmemory_budget_bytes = 8388608";
         let span = self.root.span();
-        if let DeValue::Table(root) = self.root.get_mut()
-            && root.contains_key("steps")
-            && let Some(DeValue::Table(server)) = root.get_mut("server").map(Spanned::get_mut)
-        {
-            add_omitted(server, DeTable::parse(CALM).expect("it is TOML").into_inner(), &span);
+        let DeValue::Table(root) = self.root.get_mut() else { return };
+        let faults = root.get("faults").and_then(|faults| faults.get_ref().as_array());
+        let is_timed = |fault: &Spanned<DeValue<'_>>| fault.get_ref().get("per_minute").is_none();
+        let has_timed_faults = faults.is_some_and(|faults| !faults.is_empty() && faults.iter().all(is_timed));
+        let defaults = match root.contains_key("steps") {
+            true => CALM,
+            false if has_timed_faults && !root.contains_key("only") => "interrupted_starts_permille = 0",
+            false => return,
+        };
+        if let Some(DeValue::Table(server)) = root.get_mut("server").map(Spanned::get_mut) {
+            add_omitted(server, DeTable::parse(defaults).expect("it is TOML").into_inner(), &span);
         }
     }
 

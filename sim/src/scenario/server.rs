@@ -26,6 +26,7 @@ section! {
         /// Out of 1,000 members, how many have a `--wal-dir` on another file system.
         wal_dir_permille: u32 = 200, 0..=1_000;
         /// Out of 1,000 starts of a member, how many end in a crash or a SIGTERM before it has loaded its data.
+        /// The default is 0 if all faults are timed.
         interrupted_starts_permille: u32 = 150, 0..=900;
         /// Out of 1,000 socket reads and writes, how many transfer only a part of what is possible.
         short_io_permille: Span = Span::new(0, 200), 0..=1_000;

@@ -208,3 +208,16 @@ fn a_disruptive_last_step_tests_no_bound_and_a_new_leader_needs_an_election() {
     assert!(alarm.why_inconclusive().is_some_and(|why| why.contains("end with a `sleep`")), "{:?}", alarm.untested);
     assert!(run("'defrag', { until = 'new leader', within = '1s' }", "").verdict.violation().is_some());
 }
+
+#[test]
+fn recovery_is_judged_from_the_last_timed_fault_but_not_from_the_last_repetition() {
+    let random = "{ kind = 'delay', per_minute = 60, duration = '1s', strength = 2 }";
+    for (faults, is_inconclusive) in [
+        (format!("{random}, {{ kind = 'power-loss', at = '9500ms' }}"), true),
+        ("{ kind = 'kill', place = 'leader', every = '3s', duration = '1s' }".into(), false),
+    ] {
+        let text = format!("nodes = 3\nphases.faults = '10s'\nfaults = [{faults}]\nexpect.write_outage_max = '8s'");
+        let why = detcd_sim::run(&scenario(&text), 1, &Default::default()).why_inconclusive();
+        assert_eq!(why.is_some(), is_inconclusive, "{faults}: {why:?}");
+    }
+}

@@ -19,9 +19,11 @@ use detcd_scenarios::charts::terminal;
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::interrupt::EXIT_INTERRUPTED;
 use detcd_scenarios::usage::UsageError;
-use detcd_sim::history::HistoryEvent;
+use detcd_sim::faults::Deviation;
+use detcd_sim::history::{HistoryEvent, Nanos};
 use detcd_sim::impact::Meter;
 use detcd_sim::plan::Plan;
+use detcd_sim::scenario::FaultKind;
 use detcd_sim::{RunReport, TraceLine};
 use serde_json::json;
 
@@ -81,6 +83,19 @@ fn measure(lines: &[TraceLine], plan: &Plan, account: &Account) -> RunReport {
     }
 }
 
+/// Reports a member that was still shutting down when the load ended. With open watches, etcd takes 7 s for that.
+fn unfinished_restart(lines: &[TraceLine], load_end: Nanos) -> Option<Deviation> {
+    let mut stopping = BTreeSet::new();
+    for line in lines.iter().take_while(|line| line.at <= load_end) {
+        if let Some((_, FaultKind::Restart, true)) = line.facts.fault {
+            stopping.extend(line.machine);
+        }
+        line.facts.died.iter().for_each(|machine| _ = stopping.remove(machine));
+    }
+    let text = format!("{} was still shutting down for its `restart` when the load ended", stopping.first()?);
+    Some(Deviation { template: usize::MAX, text, is_omission: true })
+}
+
 impl Outcome {
     /// Checks the run in `directory`. Adds the report if the run does not pass or `keep` is set, and otherwise deletes
     /// the directory.
@@ -103,6 +118,8 @@ impl Outcome {
         scenario.expect.marks.clear();
         // The run names these as left out.
         account.deviations.retain(|deviation| !setup.left_out_faults.contains(&deviation.template));
+        let load_end = account.throttle.ended_at.unwrap_or(setup.plan.heal_at);
+        account.deviations.extend(unfinished_restart(&history.lines, load_end));
         let mut run = run.compared_with(&scenario, account.deviations);
         let has_all_faults = setup.left_out_faults.is_empty();
         if scenario.expect.upper_bounds() != Default::default() {

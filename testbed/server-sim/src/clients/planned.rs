@@ -7,6 +7,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_history::client::{Client, Transport};
 use detcd_sim::balancer::Balancer;
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
+use detcd_sim::impact::Due;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth, permille};
 use detcd_sim::steps::{Watch, no_leader};
@@ -76,7 +77,8 @@ pub(crate) async fn watch_for_step(
     Watch { request, requires_leader }: Watch,
     report: impl Fn(pb::WatchResponse),
 ) {
-    let op = PlannedOp { id: 0, client: 0, at: 0, draw: 0, kind: OpKind::Watch { until: Nanos::MAX } };
+    let at = clients.world().now();
+    let op = PlannedOp { id: 0, client: 0, at, draw: 0, kind: OpKind::Watch { until: Nanos::MAX } };
     let client = Client::new(Planned { clients: &clients, op: &op, via: Some(machine), requires_leader }, 0);
     client.watch_reporting(request, || clients.has_finished.get(), report).await;
 }
@@ -218,10 +220,10 @@ impl Transport for Planned<'_> {
     }
 
     fn record(&self, event: HistoryEvent) {
-        if let HistoryEvent::WatchOpen { watcher, .. } = event
-            && self.via.is_none()
-        {
-            self.clients.world().emit(Event::WatcherAssigned(watcher, self.op.into()));
+        if let HistoryEvent::WatchOpen { watcher, .. } = event {
+            // The lag of a watcher that resumes counts from the start of its watch, also if a step has opened that.
+            let due = if self.via.is_some() { Due { at: self.op.at, planned: None } } else { self.op.into() };
+            self.clients.world().emit(Event::WatcherAssigned(watcher, due));
         }
         self.clients.record(event);
     }
