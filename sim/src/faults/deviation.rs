@@ -32,6 +32,8 @@ pub(super) struct Outcomes {
     of_steps: SortedMap<usize, (Episode, bool)>,
 }
 
+/// How the omission of a strike begins that was dismissed.
+pub(super) const NO_EFFECT: &str = "had no effect";
 const CUT_SHORT: &str = "was cut short by the end of the fault phase";
 
 fn is_cut_short(spec: &FaultSpec, fault: &Episode) -> bool {
@@ -105,6 +107,11 @@ impl Outcomes {
             let starts_min = spec.at_ms.as_ref().map_or(1, Vec::len);
             let has_struck = own.iter().any(|fault| self.has_struck(fault));
             match own.iter().find_map(omission) {
+                // A short fault that is repeated may find the disk or the link idle now and then.
+                Some(what) if has_struck && starts_min > 1 && what.starts_with(NO_EFFECT) => {
+                    let struck = own.iter().filter(|fault| self.has_struck(fault)).count();
+                    add(&format!("{what}; {struck} of {starts_min} repetitions had one"), 2 * struck < starts_min);
+                }
                 Some(what) if !(is_drawn && has_struck) => add(what, true),
                 None if own.len() < starts_min && !spec.is_off() => add(never, true),
                 _ => {}

@@ -123,3 +123,14 @@ fn a_timed_fault_has_the_plain_variant_or_the_one_that_it_names_and_a_random_one
     let drawn = BTreeSet::from_iter((0..12).map(|seed| cut("per_minute = 120, duration = '10ms'", seed)));
     assert!(drawn.contains(&links(|from, _| from == 2)) && drawn.contains(&links(|_, to| to == 2)), "{drawn:?}");
 }
+
+#[test]
+fn an_idle_repetition_is_a_warning_unless_most_are_idle() {
+    let not_tested = |times: &str| {
+        let pause = format!("{{ kind = 'pause', place = 'm1', at_ms = [{times}], duration = '50ms' }}");
+        let report = strike(&format!("{{ kind = 'kill', place = 'm1', at = '200ms' }}, {pause}"), "", 1).report;
+        assert!(report.warnings.concat().contains("repetitions had one"), "{:?}", report.warnings);
+        report.not_tested().len()
+    };
+    assert_eq!([not_tested("0, 100, 300"), not_tested("0, 300, 400")], [0, 1]);
+}

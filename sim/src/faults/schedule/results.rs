@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Schedule, Strike};
+use crate::faults::deviation::NO_EFFECT;
 use crate::faults::{ClusterView, Deviation, Episode};
 use crate::scenario::{FaultKind, FaultSpec};
 
@@ -30,7 +31,7 @@ impl Schedule {
     pub fn dismiss(&mut self, strike: &Strike, why: &str) {
         self.effects.forget(strike.number);
         let target = strike.target().map_or(String::new(), |machine| format!(" on {machine}"));
-        self.outcomes.dismiss_strike(&strike.fault, format!("had no effect{target}: {why}"));
+        self.outcomes.dismiss_strike(&strike.fault, format!("{NO_EFFECT}{target}: {why}"));
     }
 
     /// Returns the first way in which `fault` has fallen short.

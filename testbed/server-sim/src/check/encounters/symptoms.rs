@@ -136,7 +136,7 @@ impl Encounters {
     }
 
     /// Returns whether a fault that was sent to the program has stopped it. A signal to a whole command may reach only
-    /// a wrapper, whose child goes on making calls.
+    /// a wrapper, whose child keeps making calls.
     pub(super) fn has_halted(&self, index: usize, is_whole_command: bool) -> bool {
         let fault = &self.causes.faults[&index];
         let silence = fault.from + HALT_NOTICE..fault.to.unwrap_or(Nanos::MAX);
