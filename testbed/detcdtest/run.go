@@ -70,15 +70,19 @@ func Run(t testing.TB, test func(testing.TB, *Cluster), arguments ...string) {
 		}
 	}()
 
+	// The first run may have met a fault, too, so a skip is then only an inconclusive run.
+	maySkip := !slices.Contains(arguments, "--deny-inconclusive")
+	isSkipped := false
 	var kept *trial
 	var runs []*trial
 	last := <-messages
-	for last.Run != "" && (kept == nil || !kept.Skipped()) {
+	for last.Run != "" && !isSkipped {
 		run := start(t, test, last.Env)
 		select {
 		case <-run.done:
 			// Only the first run can skip the test. A later skip may be due to a fault.
-			if kept == nil && run.Skipped() {
+			if kept == nil && run.Skipped() && maySkip {
+				isSkipped = true
 				_ = server.Process.Kill()
 			}
 			status := map[bool]int{true: 1}[run.Failed()]
@@ -97,17 +101,18 @@ func Run(t testing.TB, test func(testing.TB, *Cluster), arguments ...string) {
 	}
 	_ = stdin.Close()
 	err := server.Wait()
+	if kept != nil && kept.text() != "" {
+		t.Log("\n" + kept.text())
+	}
+	if isSkipped {
+		t.SkipNow()
+	}
 	conclude(t, kept, last, allowsInconclusive, stderr.String(), err)
 }
 
 func conclude(t testing.TB, kept *trial, result message, allowsInconclusive bool, stderr string, err error) {
 	t.Helper()
-	if kept != nil && kept.text() != "" {
-		t.Log("\n" + kept.text())
-	}
 	switch {
-	case kept != nil && kept.Skipped():
-		t.SkipNow()
 	case result.Verdict == "":
 		t.Fatalf("detcd-sim: %v\n%s", err, stderr)
 	case result.Status != 0 || kept != nil && kept.Failed():

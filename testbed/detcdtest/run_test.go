@@ -136,6 +136,7 @@ func TestEachWayOfEndingIsReported(t *testing.T) {
 			}
 		}},
 		{"--each-call", "not today", false, func(t testing.TB, _ *Cluster) { t.Skip("not today") }},
+		{"healthy --deny-inconclusive", "skipped itself", true, func(t testing.TB, _ *Cluster) { t.Skip() }},
 	} {
 		result := outcome(t, it.test, strings.Fields(it.arguments)...)
 		if result.Failed() != it.fails || !strings.Contains(result.text(), it.expected) {

@@ -64,7 +64,7 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     server = Server(flags, label)
     if marker and marker.kwargs:
         item.stash[ERROR] = 'the marker `detcd` takes the arguments of `detcd-sim serve`, such as "--each-call"'
-    reports = run_once(item) if ERROR in item.stash else run_all(item, server)
+    reports = run_once(item) if ERROR in item.stash else run_all(item, server, "--deny-inconclusive" in flags)
     explain(item, server, reports)
     teardown = pytest.CallInfo.from_call(lambda: item.session._setupstate.teardown_exact(nextitem), "teardown")
     if teardown.excinfo:
@@ -96,7 +96,7 @@ class Subtests:
             self.failures.append(report.longreprtext)
 
 
-def run_all(item: pytest.Item, server: Server) -> list[pytest.TestReport]:
+def run_all(item: pytest.Item, server: Server, denies_inconclusive: bool) -> list[pytest.TestReport]:
     """Returns the reports of the run that the summary explains, or else of the first."""
     kept: list[list[pytest.TestReport]] = []
     with contextlib.closing(server.runs()) as runs:
@@ -112,7 +112,10 @@ def run_all(item: pytest.Item, server: Server) -> list[pytest.TestReport]:
             finally:
                 item.config.pluginmanager.unregister(subtests)
             # Only the first run can skip the test, since a later skip may be due to a fault. Any run can xfail it.
-            if any(report.skipped and (not kept or hasattr(report, "wasxfail")) for report in reports):
+            skips = [report for report in reports if report.skipped]
+            # The body of the first run may have met a fault, too.
+            is_denied = denies_inconclusive and any(report.when == "call" for report in skips)
+            if skips and not kept and not is_denied or any(hasattr(report, "wasxfail") for report in skips):
                 server.abandon()
                 return reports
             failures = subtests.failures + [report.longreprtext for report in reports if has_failed(report)]

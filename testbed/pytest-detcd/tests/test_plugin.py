@@ -104,6 +104,17 @@ def test_keywords(): pass
     result.stdout.fnmatch_lines(["again: *lost-request@begin+range:1 *"])
 
 
+def test_a_skip_in_the_first_run_does_not_pass_if_inconclusive_runs_are_denied(run):
+    source = """
+def test_gives_up(detcd): pytest.skip("etcd is not available")
+
+@pytest.mark.skip
+def test_marked(detcd): pass
+"""
+    run(source).assert_outcomes(skipped=2)
+    run(source, "--deny-inconclusive").assert_outcomes(failed=1, skipped=1)
+
+
 def test_faults_are_injected_on_demand(run):
     run("""
 def test_crash(detcd):
