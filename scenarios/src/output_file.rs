@@ -18,7 +18,7 @@ pub(crate) const PLOT_BEGINNING: &str = "<!-- detcd-sim sweep -->";
 /// How much of an existing file is read to recognize it.
 const HEAD_BYTES: u64 = 4 << 10;
 /// The flags whose paths are only read, as those of positional arguments are.
-const INPUTS: [&str; 6] = ["cacert", "cert", "key", "patch", "private-key", "server"];
+const INPUTS: [&str; 8] = ["known", "shrink", "cacert", "cert", "key", "patch", "private-key", "server"];
 
 /// What a command writes to a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

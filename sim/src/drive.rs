@@ -29,6 +29,8 @@ pub struct Drive {
     next_sync_until: u64,
     /// Whether that holds only for an fsync of the WAL.
     holds_only_wal: bool,
+    /// The faults that kill the process, each with the number of writes or fsyncs that are still to come.
+    kills: Vec<(FaultKind, u64)>,
     /// The number of active faults that keep the disk full.
     pub no_space: u32,
     pub(crate) damages: Damages,
@@ -82,6 +84,7 @@ impl Default for Drive {
             stalled_until: 0,
             next_sync_until: 0,
             holds_only_wal: false,
+            kills: Vec::new(),
             no_space: 0,
             damages: Damages::default(),
             met: Met::default(),
@@ -115,6 +118,19 @@ impl Drive {
             (_, Some(Durable::Dropped { .. })) => self.met.hits.record(FaultKind::WriteError),
             _ => {}
         }
+        (done, self.latency_ns(machine, (is_sync, is_wal_sync), now, odds, prng))
+    }
+
+    /// Draws the latency of an operation that starts at `now`. Real members' disks use this, too.
+    #[doc(hidden)]
+    pub fn latency_ns(
+        &mut self,
+        machine: MachineId,
+        (is_sync, is_wal_sync): (bool, bool),
+        now: u64,
+        odds: &DiskOdds,
+        prng: Prng,
+    ) -> u64 {
         let ms = now / 1_000_000;
         let position = self.position.next(ms);
         let draw = prng.draw(Domain::Disk, &[machine.word(), u64::from(is_sync), ms, position]);
@@ -136,7 +152,29 @@ impl Drive {
             takes_ns += self.next_sync_until - now;
             self.next_sync_until = 0;
         }
-        (done, takes_ns)
+        takes_ns
+    }
+
+    /// Counts an action that is about to start. Returns whether a fault kills the process there.
+    #[doc(hidden)]
+    pub fn kills_at(&mut self, action: &DiskAction) -> bool {
+        match action {
+            DiskAction::Append { .. } => self.count_down(FaultKind::KillAtWrite),
+            DiskAction::Sync { .. } | DiskAction::SyncDir { .. } => self.count_down(FaultKind::KillAtFsync),
+            _ => false,
+        }
+    }
+
+    /// Counts an operation for the faults of this kind. Returns whether one of them kills the process there.
+    #[doc(hidden)]
+    pub fn count_down(&mut self, kind: FaultKind) -> bool {
+        self.kills.iter_mut().filter(|(own, _)| *own == kind).for_each(|(_, left)| *left -= 1);
+        let is_due = self.kills.iter().any(|(_, left)| *left == 0);
+        if is_due {
+            self.kills.retain(|(_, left)| *left > 0);
+            self.met.hits.record(kind);
+        }
+        is_due
     }
 
     /// Returns the end of the stall, if the disk is stalled at `now`.
@@ -151,7 +189,7 @@ impl Drive {
         Some(until)
     }
 
-    /// Applies a strike whose victim is the disk. Both simulated levels do that here.
+    /// Applies a strike whose victim is the disk. All three levels do that here.
     pub fn apply(&mut self, strike: &Strike) {
         let fault = &strike.fault;
         match fault.kind {
@@ -162,6 +200,7 @@ impl Drive {
                 self.holds_only_wal = strike.variant == Some(Variant::Wal);
             }
             FaultKind::SyncIgnored => self.disk.ignore_syncs(),
+            FaultKind::KillAtWrite | FaultKind::KillAtFsync => self.kills.push((fault.kind, fault.strength)),
             FaultKind::NoSpace => {
                 self.no_space += 1;
                 self.disk.fill(strike.variant == Some(Variant::Reusable));
@@ -182,7 +221,8 @@ impl Drive {
             FaultKind::SyncIgnored if is_last => self.disk.flush_cache(),
             FaultKind::NoSpace => self.no_space -= 1,
             FaultKind::WriteError | FaultKind::SyncError => _ = self.disk.fail_next(None),
-            FaultKind::DiskStall | FaultKind::SyncIgnored => {}
+            FaultKind::KillAtWrite | FaultKind::KillAtFsync if is_last => self.kills.retain(|(own, _)| *own != kind),
+            FaultKind::DiskStall | FaultKind::SyncIgnored | FaultKind::KillAtWrite | FaultKind::KillAtFsync => {}
             kind => unreachable!("{} does not strike a disk", kind.name()),
         }
     }

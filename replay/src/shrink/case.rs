@@ -83,19 +83,7 @@ impl Case {
 
     /// Returns the scenario as TOML, omitting the fields that have their default values.
     pub fn text(&self) -> String {
-        let whole = self.whole();
-        let mut table = table_of(&whole);
-        // The default of a field can depend on whether another is there.
-        for path in vec![paths(&table); 1 + usize::from(!whole.steps.is_empty())].concat() {
-            let less = without(&table, &path);
-            if read(&less).as_ref() == Some(&whole) {
-                table = less;
-            }
-        }
-        let Some(steps) = table.get_mut("steps") else { return table.to_string() };
-        *steps = Value::Array(Vec::new());
-        let lines: String = whole.steps.iter().map(|step| format!("  {step},\n")).collect();
-        table.to_string().replacen("\nsteps = []", &format!("\nsteps = [\n{lines}]"), 1)
+        text_of(&self.whole())
     }
 
     /// Returns the paths of the scenario's sections and fields, each section before its fields.
@@ -131,6 +119,22 @@ pub(super) fn ended_at(report: &RunReport) -> u64 {
     if report.events == 0 { u64::MAX } else { (report.sim_ms + 1) * MS }
 }
 
+/// Returns a scenario as TOML, without the fields that have their default values. Its steps must have no lines.
+pub fn text_of(whole: &Scenario) -> String {
+    let mut table = table_of(whole);
+    // The default of a field can depend on whether another is there.
+    for path in vec![paths(&table); 1 + usize::from(!whole.steps.is_empty())].concat() {
+        let less = without(&table, &path);
+        if read(&less).as_ref() == Some(whole) {
+            table = less;
+        }
+    }
+    let Some(steps) = table.get_mut("steps") else { return table.to_string() };
+    *steps = Value::Array(Vec::new());
+    let lines: String = whole.steps.iter().map(|step| format!("  {step},\n")).collect();
+    table.to_string().replacen("\nsteps = []", &format!("\nsteps = [\n{lines}]"), 1)
+}
+
 /// Reads a scenario whose steps, if it has any, have no lines.
 fn read(table: &Table) -> Option<Scenario> {
     if !table.contains_key("steps") {
@@ -145,7 +149,8 @@ fn table_of(scenario: &Scenario) -> Table {
     Table::try_from(scenario).expect("a scenario is TOML")
 }
 
-fn paths(table: &Table) -> Vec<Vec<String>> {
+/// Returns the paths of the sections and fields of `table`, each section before its fields.
+pub fn paths(table: &Table) -> Vec<Vec<String>> {
     let mut all = Vec::new();
     for (name, value) in table {
         let inner = value.as_table().filter(|inner| !inner.contains_key("min")).map(paths).unwrap_or_default();
@@ -154,7 +159,8 @@ fn paths(table: &Table) -> Vec<Vec<String>> {
     all
 }
 
-fn without(table: &Table, path: &[String]) -> Table {
+/// Returns `table` without the section or field at `path`.
+pub fn without(table: &Table, path: &[String]) -> Table {
     let mut less = table.clone();
     match path {
         [name] => drop(less.remove(name)),

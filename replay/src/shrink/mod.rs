@@ -25,7 +25,10 @@ use detcd_sim::history::MS;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use self::case::Case;
+pub use self::case::{paths, text_of, without};
 use self::search::{LONG_RUN_EVENTS, Search};
+pub use self::steps::simplifications;
+pub use self::transcribe::{spell_fault, spell_partition};
 use crate::args::ShrinkArgs;
 use crate::origin::Simulated;
 use crate::replay::{Recorded, other_build};

@@ -130,7 +130,7 @@ fn in_sequence(case: &Case) -> Case {
 }
 
 /// Returns the steps that have one field, digit of precision, flag or clause less.
-fn simplifications(step: &Step) -> Vec<Step> {
+pub fn simplifications(step: &Step) -> Vec<Step> {
     let with = |change: &dyn Fn(&mut Step)| {
         let mut step = step.clone();
         change(&mut step);

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use detcd_core::Role;
 use detcd_scenarios::campaign::runner;
 use detcd_sim::facts::Io;
+use detcd_sim::faults::{Episode, Links};
 use detcd_sim::history::{HistoryEvent, MS, OpId, PROBES};
 use detcd_sim::machine::MachineId;
 use detcd_sim::plan::Plan;
-use detcd_sim::scenario::{FaultKind, FaultTarget, Group, KnobSpec, Span, Speller, Step, spell_duration};
+use detcd_sim::scenario::{FaultKind, FaultTarget, Group, KnobSpec, Span, Speller, Step, Variant, spell_duration};
 use detcd_sim::{Scenario, TraceLine};
 use toml::Table;
 
@@ -175,45 +176,17 @@ impl Transcript {
         let latest =
             || self.plan.faults.iter().filter(|it| it.kind == kind).min_by_key(|it| it.start.abs_diff(line.at));
         let Some(fault) = self.plan.faults.get(number).filter(|it| it.kind == kind).or_else(latest) else { return };
+        let place = |machine| String::from(self.place(machine));
         let actions = if kind.cuts_links() {
-            self.partitions(&line.facts.cut)
+            let exists = |it: MachineId| it.place() < self.plan.founders || self.joined.contains(&it);
+            let links = line.facts.cut.iter().copied().filter(|(from, to)| exists(*from) && exists(*to));
+            spell_partition(links.collect(), self.plan.founders + self.joined.len(), place)
         } else {
-            let verb = if kind == FaultKind::Restart { "stop" } else { kind.name() };
-            let place = line.machine.map_or(String::new(), |machine| format!(" {}", String::from(self.place(machine))));
-            let strength = match kind.strengths() {
-                Some(factors) if fault.strength > *factors.end() => {
-                    format!(" by {}", spell_duration(fault.strength / 1_000))
-                }
-                Some(_) => format!(" by {}", fault.strength),
-                None => String::new(),
-            };
-            let variant = kind.spell_variant(line.facts.variant);
-            vec![format!("{verb}{place}{variant}{strength}")]
+            vec![spell_fault(fault, line.machine.map(place), line.facts.variant)]
         };
         let is_awaited = kind == FaultKind::Restart;
         let steps = actions.into_iter().map(|action| self.push(line.at, action, is_awaited)).collect();
         self.strikes.insert(number, (kind, steps));
-    }
-
-    /// Returns commands that cut these links.
-    fn partitions(&self, links: &[(MachineId, MachineId)]) -> Vec<String> {
-        let exists = |it: MachineId| it.place() < self.plan.founders || self.joined.contains(&it);
-        let mut links = Vec::from_iter(links.iter().copied().filter(|(from, to)| exists(*from) && exists(*to)));
-        let mut actions = Vec::new();
-        while let Some(from) =
-            links.iter().map(|it| it.0).max_by_key(|from| links.iter().filter(|it| it.0 == *from).count())
-        {
-            let far = Vec::from_iter(links.iter().filter(|it| it.0 == from).map(|it| it.1));
-            let is_mutual = far.iter().all(|to| links.contains(&(*to, from)));
-            links.retain(|it| it.0 != from && !(is_mutual && it.1 == from && far.contains(&it.0)));
-            let names = Vec::from_iter(far.iter().map(MachineId::to_string)).join(", ");
-            actions.push(match (is_mutual, far.len() + 1 == self.plan.founders + self.joined.len()) {
-                (true, true) => format!("isolate {}", String::from(self.place(from))),
-                (true, false) => format!("isolate {from} from {names}"),
-                (false, _) => format!("one-way-cut {from} to {names}"),
-            });
-        }
-        actions
     }
 
     fn end_strike(&mut self, number: usize, at: u64) {
@@ -227,6 +200,38 @@ impl Transcript {
             step.action = Some(format!("{} for {}", step.text(), spell_duration(ms * 1_000)));
         }
     }
+}
+
+/// Returns the command, without its duration, that starts a fault which cuts no links.
+pub fn spell_fault(fault: &Episode, place: Option<String>, variant: Option<Variant>) -> String {
+    let kind = fault.kind;
+    let verb = if kind == FaultKind::Restart { "stop" } else { kind.name() };
+    let place = place.map_or(String::new(), |place| format!(" {place}"));
+    let strength = match kind.strengths() {
+        Some(factors) if fault.strength > *factors.end() => format!(" by {}", spell_duration(fault.strength / 1_000)),
+        Some(_) => format!(" by {}", fault.strength),
+        None => String::new(),
+    };
+    format!("{verb}{place}{}{strength}", kind.spell_variant(variant))
+}
+
+/// Returns commands that cut these links between this number of members. `place` names a member that is isolated.
+pub fn spell_partition(mut links: Links, members: usize, place: impl Fn(MachineId) -> String) -> Vec<String> {
+    let mut actions = Vec::new();
+    while let Some(from) =
+        links.iter().map(|it| it.0).max_by_key(|from| links.iter().filter(|it| it.0 == *from).count())
+    {
+        let far = Vec::from_iter(links.iter().filter(|it| it.0 == from).map(|it| it.1));
+        let is_mutual = far.iter().all(|to| links.contains(&(*to, from)));
+        links.retain(|it| it.0 != from && !(is_mutual && it.1 == from && far.contains(&it.0)));
+        let names = Vec::from_iter(far.iter().map(MachineId::to_string)).join(", ");
+        actions.push(match (is_mutual, far.len() + 1 == members) {
+            (true, true) => format!("isolate {}", place(from)),
+            (true, false) => format!("isolate {from} from {names}"),
+            (false, _) => format!("one-way-cut {from} to {names}"),
+        });
+    }
+    actions
 }
 
 fn is_role_change(note: &detcd_core::Note) -> bool {

@@ -36,6 +36,7 @@ impl<'a, W: Write> Recorder<'a, W> {
             clock_steps: config.clock_steps,
             has_users: config.token_ttl.is_some(),
             has_faults: false,
+            server_version: None,
         };
         let writer = Writer::begin(to, &header).map_err(|error| *failed = Some(error)).ok();
         Recorder { members: config.members.clone(), left_out: BTreeSet::new(), writer, failed }

@@ -78,6 +78,7 @@ fn the_tables_are_those_of_the_code() {
         ("### `[server.overload]`", rows(OverloadSpec::default().fields())),
         ("#### Loads", Load::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),
         ("## `[program]`", rows(ProgramSpec::default().fields())),
+        ("## `[real]`", rows(detcd_sim::scenario::RealSpec::default().fields())),
         ("## `[releases]`", rows(detcd_sim::scenario::ReleaseSpec::default().fields())),
         ("## `[archive]`", rows(detcd_sim::scenario::ArchiveSpec::default().fields())),
         ("## `[users]`", rows(UserSpec::default().fields())),

@@ -37,6 +37,8 @@ pub mod recorder;
 #[doc(hidden)]
 pub mod sequence;
 pub mod streaming;
+#[doc(hidden)]
+pub mod survey;
 pub mod verdict;
 
 pub use verdict::Verdict;

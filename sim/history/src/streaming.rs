@@ -1,6 +1,7 @@
 //! Checks a complete recorded history in one pass, with those of the simulator's checkers that only observe clients.
 
 use detcd_core::types::NodeId;
+use detcd_sim::check::dialect::Dialect;
 use detcd_sim::check::{self, CheckConfig, Checker, Violation};
 use detcd_sim::history::Nanos;
 use detcd_sim::members::Members;
@@ -26,6 +27,7 @@ impl StreamingChecker {
         config.txn_ops_max = header.txn_ops_max;
         config.clock_skew_ppm_max = header.clock_skew_ppm_max;
         config.clock_steps = header.clock_steps;
+        config.dialect = header.server_version.as_deref().map(Dialect::of).unwrap_or_default();
         // The members' quotas, disk space, memory and auto-compaction are unknown, so assume that any may apply.
         (config.has_quota, config.has_full_disks, config.has_low_memory) = (true, true, true);
         config.auto_compactions = None;
@@ -45,17 +47,32 @@ impl StreamingChecker {
     /// # Panics
     /// Panics if the line reports the crash of a member that is not in the header. The file reader rejects such lines.
     pub fn take(&mut self, line: &Line) -> Result<(), Violation> {
+        self.take_each(line).into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Like [`StreamingChecker::take`], but returns the violation of each checker.
+    pub(crate) fn take_each(&mut self, line: &Line) -> Vec<Violation> {
         self.now = line.at;
         let what = match &line.what {
             What::History(event) => Observation::History(event),
-            What::Cluster(_) => return Ok(()),
+            What::Cluster(_) => return Vec::new(),
             What::Died(member) => {
                 let machine = self.members.machine_of(NodeId(*member)).expect("members that die are in the header");
                 Observation::Crashed { machine }
             }
         };
         let seen = Observed { at: line.at, what };
-        self.checkers.iter_mut().try_for_each(|checker| checker.observe(&seen))
+        self.checkers.iter_mut().filter_map(|checker| checker.observe(&seen).err()).collect()
+    }
+
+    /// Removes the checkers that have this name.
+    pub(crate) fn retire(&mut self, name: &str) {
+        self.checkers.retain(|checker| checker.name() != name);
+    }
+
+    /// Like [`StreamingChecker::end`], but returns the violation of each checker.
+    pub(crate) fn end_each(&mut self) -> Vec<Violation> {
+        self.checkers.iter_mut().filter_map(|checker| checker.finish(self.now).err()).collect()
     }
 
     /// Returns the kinds of events that the checkers had to skip, with a count for each.

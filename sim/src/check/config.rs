@@ -5,6 +5,7 @@ use std::time::Duration;
 use detcd_core::config::AutoCompaction;
 use detcd_core::time::nanos;
 
+use super::dialect::Dialect;
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -50,6 +51,9 @@ pub struct CheckConfig {
     pub message_life: Nanos,
     /// The source of the `Revision` events in the history.
     pub witness: RevisionSource,
+    /// The release of the members, if it is known.
+    #[doc(hidden)]
+    pub dialect: Dialect,
     /// The parameters of the checkers that only apply to a simulation.
     #[doc(hidden)]
     pub simulation: SimulationConfig,
@@ -125,6 +129,7 @@ impl CheckConfig {
             settle: 30_000_000_000,
             message_life: 0,
             witness: RevisionSource::Live,
+            dialect: Dialect::default(),
             simulation: SimulationConfig::default(),
         }
     }

@@ -3,12 +3,13 @@
 
 // `hashes` requires: 1.5 Hash, HashKV
 
-use detcd_core::api::Response;
+use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::HashKvResponse;
 use detcd_core::types::Revision;
 
+use super::dialect::{Dialect, Difference};
 use super::{CheckConfig, Checker, Finding, Interest, Topic, Violation};
-use crate::history::{HistoryEvent, Outcome};
+use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::observe::{Observation, Observed};
 use crate::sorted::SortedMap;
 
@@ -23,12 +24,15 @@ const KNOWN_MAX: usize = 10_000;
 pub struct Hashes {
     /// By revision, and the compacted revision at that time.
     known: SortedMap<(Revision, Revision), u32>,
+    dialect: Dialect,
+    /// The revision that each pending request asks for, if responses lack it.
+    asked: SortedMap<OpId, Revision>,
 }
 
 impl Hashes {
     /// Creates the checker.
-    pub fn new(_config: &CheckConfig) -> Hashes {
-        Hashes { known: SortedMap::new() }
+    pub fn new(config: &CheckConfig) -> Hashes {
+        Hashes { known: SortedMap::new(), dialect: config.dialect, asked: SortedMap::new() }
     }
 
     fn check_response(&mut self, response: &HashKvResponse) -> Result<(), Finding> {
@@ -62,16 +66,27 @@ impl Checker for Hashes {
     }
 
     fn interest(&self) -> Interest {
-        Interest::RETURNS_BUT_KV
+        if self.dialect.has(Difference::HashLacksRevision) { Interest::OPERATIONS } else { Interest::RETURNS_BUT_KV }
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let Observation::History(HistoryEvent::Return { outcome: Outcome::Ok(Response::HashKv(response)), .. }) =
-            seen.what
-        else {
-            return Ok(());
-        };
-        self.check_response(response).map_err(|finding| finding.safety(NAME, seen.at))
+        match seen.what {
+            Observation::History(HistoryEvent::Invoke { op, request: Request::HashKv(request), .. })
+                if self.dialect.has(Difference::HashLacksRevision) =>
+            {
+                self.asked.insert(*op, request.revision);
+                Ok(())
+            }
+            Observation::History(HistoryEvent::Return { op, outcome: Outcome::Ok(Response::HashKv(response)) }) => {
+                let hash_revision = match self.asked.remove(op) {
+                    Some(0) => response.header.map_or(0, |header| header.revision),
+                    asked => asked.unwrap_or(response.hash_revision),
+                };
+                let checked = self.check_response(&HashKvResponse { hash_revision, ..*response });
+                checked.map_err(|finding| finding.safety(NAME, seen.at))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

@@ -27,6 +27,8 @@ pub mod contents;
 mod convergence;
 mod detail;
 #[doc(hidden)]
+pub mod dialect;
+#[doc(hidden)]
 pub mod drills;
 #[doc(hidden)]
 pub mod durability;

@@ -2,16 +2,22 @@
 //!
 //! A client that reads from the same member twice sees at least the revision that it saw before, even if the member
 //! restarted in between. An etcd member serves no client until it has re-applied what it had applied before (contract,
-//! section 1, "Ready"). A detcd member reports in its status when it has caught up.
+//! section 1, "Ready"). A detcd member reports in its status when it has caught up. Real members are
+//! judged by the headers of their reads.
 
 // `lives` forbids: 1 Readiness
 
-use detcd_core::types::Revision;
+use detcd_core::api::{Request, Response};
+use detcd_core::proto::etcdserverpb::RangeResponse;
+use detcd_core::types::{NodeId, Revision};
 use detcd_core::{NodeStatus, Readiness};
 
 use super::{CheckConfig, Checker, Finding, Interest, Source, Violation};
+use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
+use crate::members::Members;
 use crate::observe::{Observation, Observed};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "lives";
@@ -20,27 +26,48 @@ pub const NAME: &str = "lives";
 #[derive(Debug)]
 pub struct MonotonicReads {
     shown: PerMachine<Revision>,
+    /// The members, if they are real ones of a known version.
+    real_members: Option<Members>,
+    /// For each pending read on those, what each member had shown before it began.
+    reads: SortedMap<OpId, PerMachine<Revision>>,
 }
 
 impl MonotonicReads {
     /// Creates the checker.
     pub fn new(config: &CheckConfig) -> MonotonicReads {
-        MonotonicReads { shown: PerMachine::new(config.members.count(), |_| 0) }
+        MonotonicReads {
+            shown: PerMachine::new(config.members.count(), |_| 0),
+            real_members: config.dialect.is_known().then(|| config.members.clone()),
+            reads: SortedMap::new(),
+        }
+    }
+
+    fn returned(&mut self, op: OpId, outcome: &Outcome) -> Result<(), Finding> {
+        let Some(before) = self.reads.remove(&op) else { return Ok(()) };
+        let Outcome::Ok(Response::Range(RangeResponse { header: Some(header), .. })) = outcome else { return Ok(()) };
+        let machine = self.real_members.as_ref().and_then(|members| members.machine_of(NodeId(header.member_id)));
+        let Some(machine) = machine else { return Ok(()) };
+        self.shown[machine] = self.shown[machine].max(header.revision);
+        check_revision(machine, header.revision, before[machine]).map_err(|finding| finding.about(op))
     }
 
     fn stepped(&mut self, machine: MachineId, status: &NodeStatus, revision: Revision) -> Result<(), Finding> {
         if !status.phase.takes_part() || status.readiness == Readiness::CatchingUp {
             return Ok(());
         }
-        let shown = self.shown[machine];
-        if revision < shown {
-            return Err(finding!("{machine} serves clients at revision {revision}")
-                .but(Source::History, format!("has shown revision {shown} before"))
-                .about_revision(shown));
-        }
+        check_revision(machine, revision, self.shown[machine])?;
         self.shown[machine] = revision;
         Ok(())
     }
+}
+
+fn check_revision(machine: MachineId, revision: Revision, shown: Revision) -> Result<(), Finding> {
+    if revision < shown {
+        return Err(finding!("{machine} serves clients at revision {revision}")
+            .but(Source::History, format!("has shown revision {shown} before"))
+            .about_revision(shown));
+    }
+    Ok(())
 }
 
 impl Checker for MonotonicReads {
@@ -49,12 +76,22 @@ impl Checker for MonotonicReads {
     }
 
     fn interest(&self) -> Interest {
-        Interest::STATES
+        if self.real_members.is_some() { Interest::OPERATIONS } else { Interest::STATES }
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let Observation::Stepped { machine, status, view, .. } = seen.what else { return Ok(()) };
-        self.stepped(machine, status, view.revision()).map_err(|finding| finding.safety(NAME, seen.at))
+        let judged = match seen.what {
+            Observation::Stepped { machine, status, view, .. } => self.stepped(machine, status, view.revision()),
+            Observation::History(HistoryEvent::Invoke { op, request: Request::Range(_), .. })
+                if self.real_members.is_some() =>
+            {
+                self.reads.insert(*op, self.shown.clone());
+                Ok(())
+            }
+            Observation::History(HistoryEvent::Return { op, outcome }) => self.returned(*op, outcome),
+            _ => Ok(()),
+        };
+        judged.map_err(|finding| finding.safety(NAME, seen.at))
     }
 }
 

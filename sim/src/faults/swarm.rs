@@ -30,10 +30,12 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
 }
 
 /// Returns the kinds from which a swarm of this level draws. The faults of memory and of keys have odds of their own.
-/// No member has to survive a disk that ignores fsync, and a `kill` is a variant of `crash`.
+/// No member has to survive a disk that ignores fsync, and a random `crash` includes the kills.
 fn kinds_of(level: Level) -> Vec<FaultKind> {
-    use FaultKind::{KeyChange, Kill, LowMemory, MemoryLimit, SyncIgnored};
-    let is_drawn = |kind: &FaultKind| !matches!(kind, LowMemory | MemoryLimit | KeyChange | SyncIgnored | Kill);
+    use FaultKind::{KeyChange, Kill, KillAtFsync, KillAtWrite, LowMemory, MemoryLimit, SyncIgnored};
+    let is_drawn = |kind: &FaultKind| {
+        !matches!(kind, LowMemory | MemoryLimit | KeyChange | SyncIgnored | Kill | KillAtWrite | KillAtFsync)
+    };
     FaultKind::ALL.iter().copied().filter(|kind| level.supports(*kind)).filter(is_drawn).collect()
 }
 

@@ -108,6 +108,9 @@ pub struct Scenario {
     /// Selects the server level for a test of a user's program.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub program: Option<ProgramSpec>,
+    /// What only `detcd-sim real` reads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub real: Option<RealSpec>,
     /// Upgrades and rollbacks between the previous release and this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub releases: Option<ReleaseSpec>,
@@ -176,6 +179,15 @@ section! {
         /// Whether the fault phase ends with the last of the `steps`. True by default if `faults_ms` is omitted, and
         /// nothing but the workload is drawn.
         ends_with_steps: Option<bool> = None;
+    }
+}
+
+section! {
+    /// The `[real]` section: settings of real servers that simulated members do not have.
+    pub struct RealSpec {
+        /// Flags for every member, such as `--backend-batch-interval=2ms`. A flag that the server knows only with the
+        /// prefix `experimental-` gets it, and a flag that it does not know is left out.
+        flags: Vec<String> = Vec::new();
     }
 }
 
@@ -414,6 +426,7 @@ section! {
         /// Grant a lease with a fixed ID. Around its deadline, revoke it while another client grants the ID again.
         lease_reuse: u32 = 0;
         /// Send an operator's request: transfer leadership, update a member, defragment, or ask for a status or hash.
+        /// On real servers, most are defragmentations, and the others transfer leadership.
         admin: u32 = 0;
         /// Send a small request with a large cost: hundreds of ranges or compares in one transaction, or a burst of
         /// transactions that rewrite large values with `ignore_value`.

@@ -5,7 +5,7 @@ use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor, value};
 use super::quantity::Unit;
 use super::{
     ArchiveSpec, ClockSpec, DiskSpec, Expect, FaultSpec, KnobSpec, LinkSpec, LockSpec, MemberSpec, Mix, NetworkSpec,
-    Only, OperatorSpec, OverloadSpec, Phases, ProgramSpec, ReleaseSpec, Scenario, ServerSpec, Step, UserSpec,
+    Only, OperatorSpec, OverloadSpec, Phases, ProgramSpec, RealSpec, ReleaseSpec, Scenario, ServerSpec, Step, UserSpec,
     WorkloadSpec,
 };
 
@@ -17,7 +17,7 @@ const OTHER_UNITS: [&str; 11] =
     ["bytes", "kbytes", "mbytes", "gbytes", "bit", "kbit", "mbit", "gbit", "permille", "ppm", "ppb"];
 
 /// Returns the path and the fields of each section. The path of the top level is empty.
-pub fn sections() -> [(&'static str, &'static [&'static str]); 22] {
+pub fn sections() -> [(&'static str, &'static [&'static str]); 23] {
     [
         ("", fields_of::<Scenario>()),
         ("phases", fields_of::<Phases>()),
@@ -25,6 +25,7 @@ pub fn sections() -> [(&'static str, &'static [&'static str]); 22] {
         ("server.operator", fields_of::<OperatorSpec>()),
         ("server.overload", fields_of::<OverloadSpec>()),
         ("program", fields_of::<ProgramSpec>()),
+        ("real", fields_of::<RealSpec>()),
         ("releases", fields_of::<ReleaseSpec>()),
         ("members", fields_of::<MemberSpec>()),
         ("users", fields_of::<UserSpec>()),

@@ -93,6 +93,11 @@ impl Interpreter {
         let is_awaited = spec.duration_ms.is_some() && !self.script.steps[index].text().contains(" for ");
         Ok(match self.tasks[index].machines.iter().find(|machine| stage.is_running(**machine)) {
             _ if is_active && (is_awaited || is_operation) => Attempt::Blocked("it has not ended".into()),
+            _ if spec.kind == FaultKind::Restart
+                && self.tasks[index].machines.iter().any(|it| stage.is_stopping(*it)) =>
+            {
+                Attempt::Blocked("it has not exited".into())
+            }
             Some(machine) if is_active && spec.kind.stops_members() && !self.has_inert_faults => {
                 Attempt::Blocked(format!("{machine} still runs"))
             }

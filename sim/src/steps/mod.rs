@@ -95,6 +95,11 @@ pub trait Stage {
     fn leader(&self) -> Option<MachineId>;
     /// Returns whether `machine` has a process.
     fn is_running(&self, machine: MachineId) -> bool;
+    /// Returns whether the process on `machine` has been asked to shut down. A simulated one is killed when its
+    /// fault ends.
+    fn is_stopping(&self, _machine: MachineId) -> bool {
+        false
+    }
     /// Returns the peer URL with which a member is added for `machine`.
     fn peer_url(&self, machine: MachineId) -> String;
     /// Returns the active strikes.

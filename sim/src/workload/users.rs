@@ -74,6 +74,12 @@ impl Users {
         if permille(nth(draw, 0), 40) { ROOT.into() } else { format!("u{}", below(nth(draw, 1), self.users)) }
     }
 
+    /// Draws the user as whom a real client logs in.
+    #[doc(hidden)]
+    pub fn name_of_caller(&self, draw: u64) -> String {
+        if permille(draw, self.guests_permille) { self.user(nth(draw, 0)) } else { ROOT.into() }
+    }
+
     /// Draws a user with a client certificate, and a key that it may want to read.
     pub fn reader(&self, draw: u64, load: &Workload) -> (Caller, Bytes) {
         (self.certified(draw), key(nth(draw, 1), load))

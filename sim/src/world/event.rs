@@ -280,6 +280,10 @@ pub(super) enum Event {
     DelayedCrash {
         number: usize,
     },
+    KilledAtDisk {
+        machine: MachineId,
+        boot: u32,
+    },
     Start {
         machine: MachineId,
         boot: u32,

@@ -271,6 +271,7 @@ impl<'a> World<'a> {
             }
             Event::Fault(timer) => self.fire_fault_timer(timer),
             Event::DelayedCrash { number } => self.start_delayed_crash(number),
+            Event::KilledAtDisk { machine, boot } => self.killed_at_disk(machine, boot),
             Event::Start { machine, boot } => self.start(machine, boot),
             Event::PowerReturns { machine } => self.power_returns(machine),
             Event::Join { machine } => self.join(machine),

@@ -41,6 +41,7 @@ fn each_kind_strikes_its_targets_and_stops_no_other_member() {
         let place = if kind == PowerLoss { "any" } else { "all m2, m4" };
         let duration = if kind.is_instant() { "" } else { ", duration = '400ms'" };
         let strength = match kind.strengths() {
+            Some(_) if kind.is_fatal_on_disk() => ", strength = 2".into(),
             Some(range) => format!(", strength = {}", 10.max(*range.start())),
             None => String::new(),
         };
@@ -53,6 +54,7 @@ fn each_kind_strikes_its_targets_and_stops_no_other_member() {
         let stopped: &[u64] = match kind {
             PowerLoss => &[1, 2, 3, 4, 5],
             Crash | Kill | Restart | WriteError | SyncError | RotTail | Rot | MisdirectedWrite | Wipe => &[2, 4],
+            KillAtWrite | KillAtFsync => &[2, 4],
             _ => &[],
         };
         assert_eq!((Vec::from_iter(died), cut.len()), (stopped.to_vec(), 0), "{fault}");

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use detcd_core::api::Request;
 use detcd_history::client::Dialer;
-use detcd_history::recorder::{Connection, Endpoints};
+use detcd_history::recorder::Connection;
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, Outcome};
 use detcd_sim::machine::MachineId;
 
+use crate::clients::Library as _;
 use crate::world::World;
 
 pub(crate) struct Members {
@@ -42,9 +43,8 @@ impl Dialer for Members {
         self.world.relays.wait_for_host(machine).await;
         let ports = self.world.ports_for(self.client, &[machine]).await?;
         let pid = self.pid(machine)?;
-        let mut connection = Endpoints::on_loopback(ports.into_iter()).connect(0).await.ok()?;
-        connection.timeout = Duration::from_nanos(self.world.plan.workload.timeout_ns);
-        Some((connection, pid))
+        let timeout = Duration::from_nanos(self.world.plan.workload.timeout_ns);
+        Some((Connection::connect_as(&ports, timeout, self.world.root()).await?, pid))
     }
 
     fn is_closed(&self, machine: MachineId, (_, pid): &Self::Connection) -> bool {
@@ -61,6 +61,6 @@ impl Dialer for Members {
     }
 
     fn record(&self, event: HistoryEvent) {
-        self.world.log.event(event);
+        self.world.record(event);
     }
 }

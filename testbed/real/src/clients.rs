@@ -8,21 +8,22 @@ use std::time::Duration;
 
 use detcd_core::api::validate::{Limits, validate};
 use detcd_core::api::{Request, Response, Status};
-use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use detcd_core::proto::etcdserverpb::{MoveLeaderRequest, WatchCreateRequest, WatchResponse};
 use detcd_core::proto::mvccpb::Event;
 use detcd_history::client::{Client, Pool, Transport};
 use detcd_history::recorder::{Connection, Endpoints, TIMEOUT, WatchStream};
 use detcd_sim::balancer::Balancer;
-use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, PROBES};
+use detcd_sim::history::{ClientId, HistoryEvent, MS, Nanos, OpId, Outcome, PROBES};
 use detcd_sim::impact::Due;
 use detcd_sim::machine::MachineId;
-use detcd_sim::prng::{nth, permille};
+use detcd_sim::prng::{below, nth, permille};
 use detcd_sim::steps::{Watch, no_leader};
 use detcd_sim::workload::{self, OpKind, PlannedOp, Seen};
 use tokio::task::{JoinSet, spawn_local};
 use tokio::time::sleep;
 
 use crate::balanced::Members;
+use crate::users;
 use crate::world::{POLL, World};
 
 /// How long after the end of the load the clients still work off their backlog.
@@ -42,21 +43,36 @@ pub trait Library: Sized {
     /// Connects to the first of these loopback ports. The others are for a library that fails over by itself.
     async fn connect(ports: &[u16], call_timeout: Duration) -> Option<Self>;
 
+    /// Like [`Library::connect`], but logs in as `user` if the run has users.
+    async fn connect_as(ports: &[u16], call_timeout: Duration, user: Option<&str>) -> Option<Self> {
+        assert!(user.is_none(), "this library does not log in");
+        Self::connect(ports, call_timeout).await
+    }
+
     /// Sends a request once, and waits for its outcome.
     async fn send(&mut self, request: Request) -> Outcome;
 
     /// Opens a stream with one watcher.
     async fn watch(&mut self, request: &WatchCreateRequest) -> Option<Self::Stream>;
 
-    /// Returns the next response, or `None` if the stream has ended or has been silent for too long.
+    /// Returns the next response, or `None` if the stream has ended.
     async fn receive(stream: &mut Self::Stream) -> Option<WatchResponse>;
+
+    /// Asks for a progress notification, if the library can.
+    fn request_progress(_stream: &Self::Stream) {}
 }
 
 impl Library for Connection {
     type Stream = WatchStream;
 
     async fn connect(ports: &[u16], call_timeout: Duration) -> Option<Connection> {
-        let mut connection = Endpoints::on_loopback(ports.iter().copied()).connect(0).await.ok()?;
+        Connection::connect_as(ports, call_timeout, None).await
+    }
+
+    async fn connect_as(ports: &[u16], call_timeout: Duration, user: Option<&str>) -> Option<Connection> {
+        let anonymous = Endpoints::on_loopback(ports.iter().copied());
+        let endpoints = user.into_iter().fold(anonymous, |it, name| it.with_user(name, users::PASSWORD));
+        let mut connection = endpoints.connect(0).await.ok()?;
         connection.timeout = call_timeout;
         Some(connection)
     }
@@ -70,7 +86,11 @@ impl Library for Connection {
     }
 
     async fn receive(stream: &mut WatchStream) -> Option<WatchResponse> {
-        stream.receive().await
+        stream.next().await.ok()?
+    }
+
+    fn request_progress(stream: &WatchStream) {
+        stream.request_progress();
     }
 }
 
@@ -78,11 +98,15 @@ impl Library for Connection {
 struct RequiringLeader(Connection);
 
 impl Library for RequiringLeader {
-    /// The stream, unless it was refused for lack of a leader, and its connection.
-    type Stream = (Option<WatchStream>, Connection);
+    /// The stream, unless it was refused for lack of a leader.
+    type Stream = Option<WatchStream>;
 
     async fn connect(ports: &[u16], call_timeout: Duration) -> Option<RequiringLeader> {
-        Connection::connect(ports, call_timeout).await.map(RequiringLeader)
+        RequiringLeader::connect_as(ports, call_timeout, None).await
+    }
+
+    async fn connect_as(ports: &[u16], call_timeout: Duration, user: Option<&str>) -> Option<RequiringLeader> {
+        Connection::connect_as(ports, call_timeout, user).await.map(RequiringLeader)
     }
 
     async fn send(&mut self, request: Request) -> Outcome {
@@ -92,20 +116,13 @@ impl Library for RequiringLeader {
     async fn watch(&mut self, request: &WatchCreateRequest) -> Option<Self::Stream> {
         match self.0.requiring_leader().watch(request.clone()).await {
             Err(error) if error != Status::NoLeader.message() => None,
-            opened => Some((opened.ok(), self.0.clone())),
+            opened => Some(opened.ok()),
         }
     }
 
-    async fn receive((stream, connection): &mut Self::Stream) -> Option<WatchResponse> {
+    async fn receive(stream: &mut Self::Stream) -> Option<WatchResponse> {
         let Some(stream) = stream else { return Some(no_leader()) };
-        loop {
-            match stream.try_receive().await {
-                Ok(response) => return response,
-                Err(error) if error == Status::NoLeader.message() => return Some(no_leader()),
-                // Keep a silent stream while its member answers. During an election, etcd would refuse a new one.
-                Err(_) => _ = connection.call(Request::Status(Default::default())).await.ok()?,
-            }
-        }
+        stream.next().await.unwrap_or_else(|error| (error == Status::NoLeader.message()).then(no_leader))
     }
 }
 
@@ -120,6 +137,7 @@ pub(crate) async fn run(world: Rc<World>) {
             None => tasks.spawn_local(Rc::clone(client).call_all::<Connection>()),
         };
     }
+    tasks.spawn_local(edit_users(Rc::clone(&world)));
     for op in &plan.ops {
         if let OpKind::Watch { until } = op.kind {
             world.sleep_during_load(op.at).await;
@@ -128,10 +146,36 @@ pub(crate) async fn run(world: Rc<World>) {
             }
             let client = Rc::clone(&clients[op.client as usize]);
             let request = workload::watch_create(op.draw, &plan.workload, &client.seen.borrow());
-            tasks.spawn_local(client.watch_for::<Connection>(Some(op.into()), request, op.draw, until));
+            let until = (until < plan.heal_at).then_some(until);
+            let watch = client.watch_for::<Connection>(Some(op.into()), request, op.draw, until);
+            match until {
+                Some(_) => _ = tasks.spawn_local(watch),
+                None => _ = spawn_local(watch),
+            }
         }
     }
     tasks.join_all().await;
+}
+
+/// Makes the plan's changes of users and roles, as root.
+async fn edit_users(world: Rc<World>) {
+    let Some(plan) = &world.plan.users else { return };
+    for op in world.plan.ops.iter().filter(|op| op.kind == OpKind::EditUsers) {
+        world.account.borrow_mut().skipped.insert(op.id);
+        world.sleep_during_load(op.at).await;
+        if !world.is_load_over() {
+            send_to_leader(&world, users::edit(plan, op.draw)).await;
+        }
+    }
+}
+
+/// Sends a request that histories do not have. It may fail.
+async fn send_to_leader(world: &World, request: Request) {
+    if let Some(leader) = world.leader()
+        && let Some(mut connection) = world.connect_directly(leader).await
+    {
+        let _ = connection.call(request).await;
+    }
 }
 
 /// One client of the plan.
@@ -155,6 +199,9 @@ impl PlannedClient {
             world.sleep_during_load(op.at).await;
             if !client.connect(|| self.has_given_up()).await {
                 return;
+            }
+            if op.kind == OpKind::LogIn {
+                client.fail_over();
             }
             let Some(request) = self.request(op).filter(L::supports) else { continue };
             client.transport.due = Some(op.into());
@@ -194,7 +241,8 @@ impl PlannedClient {
     }
 
     fn calls(&self) -> impl Iterator<Item = &PlannedOp> {
-        let is_call = |op: &&PlannedOp| op.client == self.number && !matches!(op.kind, OpKind::Watch { .. });
+        let is_call =
+            |op: &&PlannedOp| op.client == self.number && !matches!(op.kind, OpKind::Watch { .. } | OpKind::EditUsers);
         self.world.plan.ops.iter().filter(is_call).take_while(|op| op.at <= self.world.load_ends_at.get())
     }
 
@@ -214,7 +262,17 @@ impl PlannedClient {
             return None;
         }
         let plan = &self.world.plan;
-        let mut request = workload::request(op, &plan.workload, &mut self.seen.borrow_mut());
+        let mut request = match op.kind {
+            OpKind::Admin if permille(nth(op.draw, 0), 800) => Request::Defragment(Default::default()),
+            OpKind::Admin | OpKind::LogIn => {
+                self.world.account.borrow_mut().skipped.insert(op.id);
+                if op.kind == OpKind::Admin {
+                    self.transfer_leadership(nth(op.draw, 1));
+                }
+                return None;
+            }
+            _ => workload::request(op, &plan.workload, &mut self.seen.borrow_mut()),
+        };
         if let Request::Compact(compaction) = &mut request {
             compaction.revision = compaction.revision.min(self.world.reported.get());
         }
@@ -227,29 +285,39 @@ impl PlannedClient {
         Some(request)
     }
 
-    /// Watches until the time `until`, or until the load ends. `draw` chooses the first member and the reading speed.
-    pub async fn watch<L: Library>(self: Rc<Self>, request: WatchCreateRequest, draw: u64, until: Nanos) {
-        self.watch_for::<L>(None, request, draw, until).await;
+    fn transfer_leadership(&self, draw: u64) {
+        let world = Rc::clone(&self.world);
+        let target_id = world.ids[MachineId::drawn(draw, world.plan.founders)];
+        spawn_local(async move { send_to_leader(&world, Request::MoveLeader(MoveLeaderRequest { target_id })).await });
     }
 
+    /// Watches until the time `until`, or until the load ends. `draw` chooses the first member and the reading speed.
+    pub async fn watch<L: Library>(self: Rc<Self>, request: WatchCreateRequest, draw: u64, until: Nanos) {
+        self.watch_for::<L>(None, request, draw, Some(until)).await;
+    }
+
+    /// Without `until`, the last stream stays open after the load.
     async fn watch_for<L: Library>(
         self: Rc<Self>,
         due: Option<Due>,
         request: WatchCreateRequest,
         draw: u64,
-        until: Nanos,
+        until: Option<Nanos>,
     ) {
         let world = &*self.world;
         let read_time = world.plan.workload.watch_read_ms.map(|span| Duration::from_millis(span.pick(nth(draw, 901))));
-        let route = Route::<L> { watch_ends_at: Some(until), read_time, due, ..Route::new(world, self.number) };
-        let is_over = || world.log.now() >= until.min(world.load_ends_at.get());
+        let asks_progress = due.is_some() && !world.plan.workload.is_plain && permille(nth(draw, 902), 400);
+        let progress_draw = asks_progress.then_some(nth(draw, 903));
+        let route =
+            Route::<L> { watch_ends_at: until, read_time, progress_draw, due, ..Route::new(world, self.number) };
+        let is_over = || world.is_load_over() || until.is_some_and(|at| world.log.now() >= at);
         let nearest = Balancer::nearest(&world.plan, self.number, &world.endpoints.borrow());
         let first = nearest.unwrap_or(MachineId::drawn(nth(draw, 900), world.plan.founders));
         Client::new(route, first.place()).watch(request, is_over).await;
     }
 }
 
-/// Watches `machine` until the load ends, and passes each response to `report`.
+/// Watches `machine` to the end of the run, and passes each response to `report`.
 pub(crate) async fn watch_for_step(world: Rc<World>, machine: MachineId, watch: Watch, report: impl Fn(WatchResponse)) {
     if watch.requires_leader {
         watch_member::<RequiringLeader>(&world, machine, watch.request, report).await;
@@ -265,8 +333,8 @@ async fn watch_member<L: Library>(
     report: impl Fn(WatchResponse),
 ) {
     let route = Route::<L>::new(world, world.plan.workload.clients);
-    let route = Route { via: Some(machine), watch_ends_at: Some(Nanos::MAX), ..route };
-    Client::new(route, 0).watch_reporting(request, || world.log.now() >= world.load_ends_at.get(), report).await;
+    let route = Route { via: Some(machine), ..route };
+    Client::new(route, 0).watch_reporting(request, || world.is_load_over(), report).await;
 }
 
 /// Follows the status and the revisions of a member.
@@ -286,9 +354,13 @@ async fn report_revisions(world: Rc<World>, machine: MachineId) {
     let start_revision = world.reported.get() + 1;
     let all = WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), start_revision, ..Default::default() };
     let report = |revision, events: &[Event]| {
+        let events = events.into();
+        if let Err(violation) = world.replicas.borrow_mut().take(world.log.now(), machine, revision, &events) {
+            world.violation.borrow_mut().get_or_insert(violation);
+        }
         if revision > world.reported.get() {
             world.reported.set(revision);
-            world.log.event(HistoryEvent::Revision { revision, events: events.into() });
+            world.record(HistoryEvent::Revision { revision, events });
         }
     };
     direct(&world, machine).watch_revisions(all, || world.has_left(machine), report).await;
@@ -306,6 +378,8 @@ pub(crate) struct Route<'a, L> {
     watch_ends_at: Option<Nanos>,
     /// How long the client takes to consume a watch response.
     read_time: Option<Duration>,
+    /// Decides when a watcher requests progress, if it does.
+    progress_draw: Option<u64>,
     /// The planned operation that it works on.
     due: Option<Due>,
     library: PhantomData<L>,
@@ -320,9 +394,25 @@ impl<'a, L> Route<'a, L> {
             via: None,
             watch_ends_at: None,
             read_time: None,
+            progress_draw: None,
             due: None,
             library: PhantomData,
         }
+    }
+
+    /// Returns the user of a new connection, if the run has users. Only the workload's clients are not root.
+    fn user(&self, turn: usize) -> Option<String> {
+        let plan = &self.world.plan;
+        let users = plan.users.as_ref()?;
+        let draw = nth(nth(self.client.into(), turn as u64), self.due.map_or(0, |due| due.at));
+        Some(if self.client < plan.workload.clients { users.name_of_caller(draw) } else { users::ROOT.into() })
+    }
+
+    /// Returns the time of a watcher's next progress request: from microseconds to a second away.
+    fn next_progress_request(&self) -> Option<Nanos> {
+        let now = self.world.log.now();
+        let draw = nth(self.progress_draw?, now);
+        (!self.world.is_load_over()).then(|| now + below(draw, (2_000 * MS) >> below(nth(draw, 0), 3).pow(3)))
     }
 
     /// Awaits a step of a watch, unless the watch ends first.
@@ -335,10 +425,16 @@ impl<'a, L> Route<'a, L> {
     }
 }
 
+/// The responses to one watcher.
+pub(crate) struct Stream<L: Library> {
+    responses: L::Stream,
+    has_received: bool,
+    requests_progress_at: Option<Nanos>,
+}
+
 impl<L: Library> Transport for Route<'_, L> {
     type Connection = L;
-    /// A stream, and whether it has delivered a response.
-    type Stream = (L::Stream, bool);
+    type Stream = Stream<L>;
 
     async fn connect(&self, turn: usize) -> Option<(ClientId, L)> {
         let world = self.world;
@@ -351,7 +447,7 @@ impl<L: Library> Transport for Route<'_, L> {
                 (world.ports_for(self.client, &members).await?, Duration::from_nanos(world.plan.workload.timeout_ns))
             }
         };
-        Some((ClientId(self.client), L::connect(&ports, timeout).await?))
+        Some((ClientId(self.client), L::connect_as(&ports, timeout, self.user(turn).as_deref()).await?))
     }
 
     async fn send(&self, connection: &mut L, request: Request) -> Outcome {
@@ -359,19 +455,33 @@ impl<L: Library> Transport for Route<'_, L> {
     }
 
     async fn watch(&self, connection: &mut L, request: &WatchCreateRequest) -> Option<Self::Stream> {
-        Some((self.while_watching(connection.watch(request)).await?, false))
+        let responses = self.while_watching(connection.watch(request)).await?;
+        Some(Stream { responses, has_received: false, requests_progress_at: None })
     }
 
-    async fn receive(&self, (stream, has_received): &mut Self::Stream) -> Option<WatchResponse> {
-        let read_time = self.read_time.filter(|_| *has_received);
-        *has_received = true;
-        self.while_watching(async {
-            if let Some(time) = read_time {
+    async fn receive(&self, stream: &mut Stream<L>) -> Option<WatchResponse> {
+        let response = self.while_watching(async {
+            if let Some(time) = self.read_time
+                && stream.has_received
+                && !self.world.is_load_over()
+            {
                 sleep(time).await;
             }
-            L::receive(stream).await
-        })
-        .await
+            while let Some(at) = stream.requests_progress_at {
+                tokio::select! {
+                    biased;
+                    () = self.world.sleep_until(at) => L::request_progress(&stream.responses),
+                    response = L::receive(&mut stream.responses) => return response,
+                }
+                stream.requests_progress_at = self.next_progress_request();
+            }
+            L::receive(&mut stream.responses).await
+        });
+        let response = response.await;
+        if !std::mem::replace(&mut stream.has_received, true) {
+            stream.requests_progress_at = self.next_progress_request();
+        }
+        response
     }
 
     async fn back_off(&self) {
@@ -383,6 +493,6 @@ impl<L: Library> Transport for Route<'_, L> {
     }
 
     fn record(&self, event: HistoryEvent) {
-        self.world.log.event(event);
+        self.world.record(event);
     }
 }

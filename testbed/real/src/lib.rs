@@ -4,27 +4,45 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `support` | What real processes can do of a scenario, and what is left out. |
+//! | `catalogue`, `swarm` | The scenarios for real servers, and what a seed draws for them. |
+//! | `support`, `flags` | What this server on this machine can do of a scenario, and what is left out. |
 //! | `relay`, `dialler` | The TCP relays that apply the simulator's network model. |
+//! | `disk` | The FUSE file system that applies its disk model. |
 //! | `servers`, `world` | The processes, and the state that the tasks of a run share. |
-//! | `nemesis`, `clients`, `steps` | The faults, the operations and the steps of the plan. |
-//! | `run`, `outcome` | The phases of a run, and its verdict, impact and report. |
+//! | `nemesis`, `clients`, `users`, `steps` | The faults, the operations and the steps of the plan. |
+//! | `replicas`, `watchers` | The checks that need more than the history. |
+//! | `run`, `findings`, `outcome` | The phases of a run, its violations, and its verdict, impact and report. |
+//! | `campaign`, `shrink` | Many runs side by side, and the search for the fewest steps that fail. |
 
 mod balanced;
 #[doc(hidden)]
+pub mod campaign;
+#[doc(hidden)]
+pub mod catalogue;
+#[doc(hidden)]
 pub mod clients;
 mod dialler;
+mod disk;
+#[doc(hidden)]
+pub mod findings;
+mod flags;
 #[doc(hidden)]
 pub mod nemesis;
 #[doc(hidden)]
 pub mod outcome;
 mod relay;
+mod replicas;
 #[doc(hidden)]
 pub mod run;
 pub mod sequence;
 mod servers;
+#[doc(hidden)]
+pub mod shrink;
 mod steps;
 #[doc(hidden)]
 pub mod support;
+mod swarm;
+mod users;
+mod watchers;
 #[doc(hidden)]
 pub mod world;

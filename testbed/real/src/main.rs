@@ -11,12 +11,14 @@ use std::time::{Duration, Instant};
 use clap::{Args, Parser};
 use detcd_harness::launch;
 use detcd_history::Verdict;
-use detcd_real::outcome::Outcome;
+use detcd_real::campaign::{Tally, in_parallel};
+use detcd_real::findings::Known;
+use detcd_real::outcome::{Keep, Outcome};
 use detcd_real::run::Runner;
 use detcd_real::sequence::Comparison;
-use detcd_real::support;
+use detcd_real::support::{self, Setup, Target};
+use detcd_real::{catalogue, shrink};
 use detcd_scenarios::campaign::seeds::{SeedRange, fresh_seed, parse_seed, parse_seeds};
-use detcd_scenarios::catalogue;
 use detcd_scenarios::charts::{self, runs::Page};
 use detcd_scenarios::cli::args::{DEFAULT_OUT, parse_duration};
 use detcd_scenarios::interrupt::EXIT_INTERRUPTED;
@@ -24,13 +26,18 @@ use detcd_scenarios::output_file::Output;
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_sim::Scenario;
 
+const EXAMPLES: &str = "Examples:
+  detcd-sim real leader-partition --server etcd
+  detcd-sim real swarm --server etcd --for 10m --jobs 4
+  detcd-sim real --shrink target/failures/swarm-7 --server etcd";
+
 /// The program behind `detcd-sim real`
 #[derive(Debug, Parser)]
 #[command(name = "detcd-sim", bin_name = "detcd-sim", version)]
 enum Cli {
     /// Run a scenario against real processes of detcd or any etcd, and check what their clients see
-    #[command(after_help = "Example:\n  detcd-sim real leader-partition --server etcd")]
-    Real(RealArgs),
+    #[command(after_help = EXAMPLES)]
+    Real(Box<RealArgs>),
     /// Execute a server so that it is killed when its parent exits
     #[command(name = launch::EXEC, hide = true)]
     Exec {
@@ -41,10 +48,14 @@ enum Cli {
 
 #[derive(Args, Debug)]
 struct RealArgs {
-    /// Scenario name (see `detcd-sim list`) or path of a scenario .toml file
-    scenario: String,
+    /// Scenario name (see --list and `detcd-sim list`) or path of a scenario .toml file
+    #[arg(required_unless_present_any = ["list", "shrink"])]
+    scenario: Option<String>,
+    /// List the built-in scenarios that are meant for real servers only
+    #[arg(long, exclusive = true)]
+    list: bool,
     /// Server binary that accepts etcd's flags: a path, or a name in PATH. If repeated, each seed runs on each server
-    #[arg(long, value_name = "PROGRAM", required = true)]
+    #[arg(long, value_name = "PROGRAM", required_unless_present = "list")]
     server: Vec<PathBuf>,
     /// Run only this seed (default: a random one). A seed repeats the faults and operations, but not their timing
     #[arg(long, value_name = "N", value_parser = parse_seed, allow_hyphen_values = true, conflicts_with = "seeds")]
@@ -52,9 +63,21 @@ struct RealArgs {
     /// Run the seeds from A (inclusive) to B (exclusive), or the first N, each on a new cluster
     #[arg(long, value_name = "A..B", value_parser = parse_seeds, allow_hyphen_values = true)]
     seeds: Option<SeedRange>,
-    /// Start new runs for this long, such as 60s or 20m
+    /// Start new runs for this long, such as 60s or 20m. With --shrink, the default is 10m
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, conflicts_with = "seed")]
     for_time: Option<Duration>,
+    /// Run this many clusters side by side. They share the CPUs, which shows in their latencies
+    #[arg(long, short, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
+    /// Set aside the violations that match a pattern in this TOML file of lines such as `name = "part of a message"`
+    #[arg(long, value_name = "FILE")]
+    known: Option<PathBuf>,
+    /// Instead of running a scenario, reduce the failed run in this directory to few steps, by running it again
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["scenario", "seed", "seeds", "keep", "html", "out"])]
+    shrink: Option<PathBuf>,
+    /// Keep the members' data on the host's disk. `[disk]` and disk faults, which need FUSE, are then left out
+    #[arg(long)]
+    host_disk: bool,
     /// Directory for the history, the HTML report and the members' logs of each run that does not pass
     #[arg(long, value_name = "DIR", default_value = DEFAULT_OUT)]
     out: PathBuf,
@@ -78,7 +101,7 @@ struct RealArgs {
 
 fn main() -> ExitCode {
     let status = match usage::parse() {
-        Ok(Cli::Real(args)) => run_seeds(&args),
+        Ok(Cli::Real(args)) => run(&args),
         Ok(Cli::Exec { command }) => {
             // Ctrl-C goes to the terminal's process group, where it would look like a crash of all members.
             let _ = rustix::process::setpgid(None, None);
@@ -89,76 +112,114 @@ fn main() -> ExitCode {
     status.map_or_else(|error| usage::refuse::<Cli>(&error), ExitCode::from)
 }
 
-/// Makes the runs one after the other, and returns the exit status of the worst.
-fn run_seeds(args: &RealArgs) -> Result<u8, UsageError> {
+impl RealArgs {
+    fn target(&self, program: &Path) -> Target {
+        Target { program: program.into(), flags: self.flags.clone(), has_host_disk: self.host_disk }
+    }
+}
+
+/// Does what the arguments ask for, and returns the exit status.
+fn run(args: &RealArgs) -> Result<u8, UsageError> {
+    if args.list {
+        let lines = catalogue::all().into_iter().map(|it| format!("{:<26}{}\n", it.scenario.name, it.scenario.why));
+        let _ = write!(io::stdout(), "{}", String::from_iter(lines));
+        return Ok(0);
+    }
     if !cfg!(target_os = "linux") {
         return Err(UsageError("`real` requires Linux: its relays find in /proc which member has dialled".into()));
     }
-    let mut source = catalogue::one_of_any_level(&args.scenario).inspect(catalogue::warn_about)?;
-    let has_sequence = !source.scenario.settled(0).sequence().is_empty();
-    if !has_sequence && source.scenario.level() != detcd_sim::scenario::levels::Level::Core {
-        source = catalogue::one_of_core_level(&args.scenario)?;
-    }
-    if let Some((line, why)) = source.scenario.step_refused_by_real() {
-        return Err(UsageError(format!("{}:{line}: {why}", args.scenario)));
-    }
-    let is_unmodelled = |flag: &&String| ["-auto-compaction", "-max-txn-ops"].iter().any(|name| flag.contains(name));
-    if let Some(flag) = args.flags.iter().find(is_unmodelled) {
+    let known = args.known.as_deref().map(Known::read).transpose()?.unwrap_or_default();
+    let Some(name) = &args.scenario else { return run_shrinker(args, &known) };
+    let scenario = catalogue::one(name)?.scenario;
+    let mut flags = args.flags.iter().chain(scenario.real.iter().flat_map(|real| &real.flags));
+    if let Some(flag) = flags.find(|flag| support::is_unmodelled(flag)) {
         return Err(UsageError(format!("{flag} is not supported: the checkers assume etcd's default")));
     }
     let first = args.seed.unwrap_or_else(fresh_seed);
     let last = if args.for_time.is_some() { u64::MAX } else { first };
     let seeds = args.seeds.map_or(first..=last, |seeds| seeds.start..=seeds.end - 1);
     Output::Directory.check_flag("out", &args.out).map_err(UsageError)?;
-    let mut runner = Runner::new().map_err(|error| UsageError(error.to_string()))?;
-    if has_sequence {
-        return run_sequences(args, &source.scenario, seeds, &mut runner);
+    if !scenario.settled(0).sequence().is_empty() {
+        let mut runner = Runner::new().map_err(|error| UsageError(error.to_string()))?;
+        return run_sequences(args, &scenario, seeds, &mut runner);
     }
-    let wants_report = args.html.is_some() && args.server.len() == 1 && seeds.start() == seeds.end();
+    let refusal = |program: &PathBuf| Setup::draw(&scenario, *seeds.start(), &args.target(program)).refusal();
+    if let Some(why) = args.server.iter().find_map(refusal) {
+        return Err(UsageError(format!("{name}:{why}")));
+    }
+    run_seeds(args, name, &scenario, seeds, &known)
+}
+
+fn run_shrinker(args: &RealArgs, known: &Known) -> Result<u8, UsageError> {
+    let (Some(directory), [program]) = (&args.shrink, &args.server[..]) else {
+        return Err(UsageError("--shrink takes one --server".into()));
+    };
+    let time = args.for_time.unwrap_or(Duration::from_secs(600));
+    let shrunk = shrink::shrink(directory, &args.target(program), known, args.jobs.into(), time)?;
+    let _ = writeln!(io::stdout(), "{}", if args.json { shrunk.json() } else { shrunk.to_string() });
+    Ok(shrunk.exit_status())
+}
+
+/// Runs each seed on each server, and returns the exit status of the worst run.
+fn run_seeds(
+    args: &RealArgs,
+    name: &str,
+    scenario: &Scenario,
+    seeds: RangeInclusive<u64>,
+    known: &Known,
+) -> Result<u8, UsageError> {
+    let is_single = args.server.len() == 1 && seeds.start() == seeds.end();
+    let wants_report = args.html.is_some() && is_single;
+    let keep = if args.keep || wants_report { Keep::All } else { Keep::Failures };
     let mut page = Page::default();
     for server in args.server.iter().map(|path| path.display().to_string()) {
-        page.add_group(&server, &["real", &args.scenario, "--server", &server].map(String::from), &args.flags);
+        page.add_group(&server, &["real", name, "--server", &server].map(String::from), &args.flags);
     }
     let began = Instant::now();
-    let mut results = Vec::new();
+    let first = *seeds.start();
+    let seeds = seeds.take_while(|seed| *seed == first || args.for_time.is_none_or(|time| began.elapsed() < time));
+    let jobs = seeds.flat_map(|seed| (0..args.server.len()).map(move |index| (seed, index)));
+    let work = |runner: &mut Runner, (seed, index): (u64, usize)| {
+        let setup = Setup::draw(scenario, seed, &args.target(&args.server[index]));
+        let directory = create_directory(&args.out, &format!("{}-{seed}", scenario.name))?;
+        let outcome = Outcome::of_run(runner, setup, directory, known, keep)?;
+        Ok(outcome.map(|outcome| (index, outcome, runner.is_interrupted)))
+    };
+    let mut tally = Tally::default();
+    let mut worst = (Verdict::Ok, 0);
     let mut notes = BTreeSet::new();
     let mut report = None;
-    for (seed, index) in seeds.flat_map(|seed| (0..args.server.len()).map(move |index| (seed, index))) {
-        let setup = support::setup(&source.scenario, seed, &args.server[index], &args.flags);
-        let directory = create_directory(&args.out, &format!("{}-{seed}", source.scenario.name))?;
-        let recorded = runner.record(&setup, &directory);
-        // This succeeds only if the cluster never ran.
-        let _ = std::fs::remove_dir(&directory);
-        let Some(recorded) = recorded.map_err(UsageError)? else { break };
-        let outcome = Outcome::judge(&source, setup, recorded, directory, args.keep || wants_report)?;
-        if !runner.is_interrupted {
+    let is_interrupted = in_parallel(args.jobs.into(), jobs, work, |(index, outcome, is_interrupted)| {
+        if !is_interrupted {
             page.add(index, &outcome.record());
         }
+        tally.add(&outcome);
         notes.extend(outcome.left_out());
         report = outcome.report();
-        results.push((outcome.verdict(), outcome.exit_status()));
-        let printed = writeln!(io::stdout(), "{}", if args.json { outcome.json() } else { outcome.to_string() });
-        let is_time_up = index + 1 == args.server.len() && args.for_time.is_some_and(|time| began.elapsed() >= time);
-        if printed.is_err() || runner.is_interrupted || is_time_up {
-            break;
-        }
-    }
-    notes.extend(runner.is_interrupted.then(|| charts::INTERRUPTED.into()));
+        worst = worst.max((outcome.verdict(), outcome.exit_status()));
+        let printed = match args.json {
+            true => writeln!(io::stdout(), "{}", outcome.json()),
+            false if is_single || args.jobs == 1 && !scenario.swarm => writeln!(io::stdout(), "{outcome}"),
+            false => write!(io::stdout(), "{outcome:#}"),
+        };
+        printed.is_ok()
+    })?;
+    notes.extend(is_interrupted.then(|| charts::INTERRUPTED.into()));
     match (&args.html, report) {
         (Some(path), Some(report)) if wants_report => {
             std::fs::copy(report, path).map_err(|error| charts::unwritten(path, &error))?;
         }
-        (Some(path), _) => {
-            page.write(path, &format!("{} on real servers", source.scenario.name), &Vec::from_iter(notes))?
-        }
+        (Some(path), _) => page.write(path, &format!("{} on real servers", scenario.name), &Vec::from_iter(notes))?,
         (None, _) => {}
     }
-    if !args.json && results.len() > 1 {
-        let passed = results.iter().filter(|(_, status)| *status == 0).count();
-        let _ = writeln!(io::stdout(), "{passed} of {} runs passed in {} s", results.len(), began.elapsed().as_secs());
+    let Tally { runs, passed, only_known, .. } = tally;
+    if !args.json && runs > 1 {
+        let known =
+            if only_known > 0 { format!(", and {only_known} had only known violations") } else { String::new() };
+        let _ =
+            writeln!(io::stdout(), "{tally}{passed} of {runs} runs passed in {} s{known}", began.elapsed().as_secs());
     }
-    results.extend(runner.is_interrupted.then_some((Default::default(), EXIT_INTERRUPTED)));
-    Ok(results.into_iter().max().map_or(0, |(_, status)| status))
+    Ok(worst.max((Verdict::Ok, if is_interrupted { EXIT_INTERRUPTED } else { 0 })).1)
 }
 
 /// Runs the operator's sequence of each seed on all servers, and returns the exit status of the worst.
@@ -170,6 +231,9 @@ fn run_sequences(
 ) -> Result<u8, UsageError> {
     if args.html.is_some() {
         return Err(UsageError("--html: an operator's sequence has no report on real servers".into()));
+    }
+    if args.jobs > 1 || args.known.is_some() {
+        return Err(UsageError("an operator's sequence takes neither --jobs nor --known".into()));
     }
     let began = Instant::now();
     let mut worst = Verdict::Ok;

@@ -1,4 +1,4 @@
-//! Applies and reverts the strikes of the fault [`Schedule`], with signals and through the relays.
+//! Applies and reverts the strikes of the fault [`Schedule`], with signals, the relays and the disks.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -48,7 +48,8 @@ impl ClusterView for World {
     }
 
     fn hits_on(&self, kind: FaultKind, machine: MachineId) -> u64 {
-        self.relays.hits.borrow().get(machine.place()).map_or(0, |hits| hits.of(kind))
+        let of_disk = self.servers.borrow().disk(machine).map_or(0, |disk| disk.hits(kind));
+        of_disk + self.relays.hits.borrow().get(machine.place()).map_or(0, |hits| hits.of(kind))
     }
 
     fn hits_between(&self, kind: FaultKind, from: MachineId, to: MachineId) -> u64 {
@@ -151,6 +152,11 @@ impl Nemesis {
 }
 
 fn record(world: &World, number: u64, strike: &Strike, is_active: bool) {
+    let strikes = &mut world.account.borrow_mut().strikes;
+    match strikes.iter_mut().rfind(|(other, ..)| other.number == strike.number) {
+        Some((.., end)) if !is_active => *end = Some(world.log.now()),
+        _ => strikes.push((strike.clone(), world.log.now(), None)),
+    }
     let ids = world.all_ids();
     let kind = strike.fault.kind;
     let member = strike.target().map(|machine| ids[machine]);
@@ -164,6 +170,7 @@ fn switch(world: &World, schedule: &Schedule, strike: &Strike, is_active: bool) 
     match strike.fault.kind.victim() {
         Victim::Links => world.relays.network.borrow_mut().set_cut(&strike.links, is_active),
         Victim::Messages => world.relays.network.borrow_mut().impair(schedule.impairments()),
+        Victim::Disk => switch_disk(world, schedule, strike, is_active),
         victim => {
             let step = if is_active { 1 } else { -1 };
             for machine in MachineId::first(world.machine_count()).filter(|machine| strike.affects(*machine)) {
@@ -179,6 +186,23 @@ fn switch(world: &World, schedule: &Schedule, strike: &Strike, is_active: bool) 
         }
     }
     world.relays.healed.notify_waiters();
+}
+
+fn switch_disk(world: &World, schedule: &Schedule, strike: &Strike, is_active: bool) {
+    let Strike { fault: Episode { kind, .. }, machine, .. } = *strike;
+    let mut servers = world.servers.borrow_mut();
+    let disk = servers.disk(machine).expect("without disks, their faults were left out");
+    if is_active {
+        disk.apply(strike);
+    } else {
+        disk.revert(kind, !schedule.active().any(|other| other.fault.kind == kind && other.machine == machine));
+    }
+    // etcd exits if its disk is full.
+    if kind.is_fatal_on_disk() || kind == FaultKind::NoSpace {
+        servers.members[machine].disk_errors += if is_active { 1 } else { -1 };
+    }
+    drop(servers);
+    world.reconcile(machine);
 }
 
 /// Adds `step` to the number of active strikes of this kind on `machine`.

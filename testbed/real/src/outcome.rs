@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use detcd_core::Note;
 use detcd_history::Verdict;
@@ -13,36 +13,49 @@ use detcd_replay::origin::{Observed, Origin};
 use detcd_replay::report::write_report;
 use detcd_scenarios::campaign::results::RunRecord;
 use detcd_scenarios::campaign::run_result::{Measurements, RunResult};
-use detcd_scenarios::campaign::runner::{describe, ending_of, quoted};
-use detcd_scenarios::catalogue::Source;
+use detcd_scenarios::campaign::runner::{describe, quoted};
 use detcd_scenarios::charts::terminal;
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::interrupt::EXIT_INTERRUPTED;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::faults::Deviation;
 use detcd_sim::history::{HistoryEvent, Nanos};
-use detcd_sim::impact::Meter;
+use detcd_sim::impact::{Meter, StepResult};
 use detcd_sim::plan::Plan;
 use detcd_sim::scenario::FaultKind;
 use detcd_sim::{RunReport, TraceLine};
 use serde_json::json;
 
-use crate::run::{HISTORY, Recorded};
+use crate::findings::{self, Found, Known};
+use crate::run::{HISTORY, Recorded, Runner};
+use crate::shrink;
 use crate::support::Setup;
 use crate::world::Account;
 
 const REPORT: &str = "report.html";
 
+/// A run that has been checked.
 pub struct Outcome {
-    setup: Setup,
+    pub setup: Setup,
     run: RunReport,
     checked: CheckReport,
-    ending: Option<Ending>,
+    /// The distinct violations. Those that are not known come first.
+    pub findings: Vec<Found>,
+    /// The last lines of the log of a member that has exited by itself.
+    last_lines: Vec<String>,
     is_interrupted: bool,
     /// Why the run has tested too little.
     inconclusive: Option<String>,
     /// Where the files are, if they were kept.
-    directory: Option<PathBuf>,
+    pub directory: Option<PathBuf>,
+}
+
+/// Which runs keep their files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Keep {
+    None,
+    Failures,
+    All,
 }
 
 /// Counts the leader changes of a history, and measures the impact.
@@ -97,24 +110,45 @@ fn unfinished_restart(lines: &[TraceLine], load_end: Nanos) -> Option<Deviation>
 }
 
 impl Outcome {
-    /// Checks the run in `directory`. Adds the report if the run does not pass or `keep` is set, and otherwise deletes
-    /// the directory.
-    pub fn judge(
-        source: &Source,
+    /// Makes a run in the empty `directory`, and checks it. Returns `None` if it was interrupted before it began.
+    pub fn of_run(
+        runner: &mut Runner,
+        setup: Setup,
+        directory: PathBuf,
+        known: &Known,
+        keep: Keep,
+    ) -> Result<Option<Outcome>, UsageError> {
+        let recorded = runner.record(&setup, &directory);
+        // This succeeds only if the cluster never ran.
+        let _ = std::fs::remove_dir(&directory);
+        let Some(mut recorded) = recorded.map_err(UsageError)? else { return Ok(None) };
+        let history = History::read(&directory.join(HISTORY))?;
+        let strikes = std::mem::take(&mut recorded.account.strikes);
+        let outcome = Outcome::judge(setup, recorded, &history, &directory, known)?;
+        let failed = |error: std::io::Error| UsageError(format!("{}: {error}", directory.display()));
+        if keep == Keep::None || keep == Keep::Failures && matches!(outcome.exit_status(), 0 | EXIT_INTERRUPTED) {
+            return std::fs::remove_dir_all(&directory).map(|()| Some(outcome)).map_err(failed);
+        }
+        shrink::save(&outcome, &strikes, &directory).map_err(failed)?;
+        outcome.write_report(history, &directory)?;
+        Ok(Some(Outcome { directory: Some(directory), ..outcome }))
+    }
+
+    fn judge(
         setup: Setup,
         recorded: Recorded,
-        directory: PathBuf,
-        keep: bool,
+        history: &History,
+        directory: &Path,
+        known: &Known,
     ) -> Result<Outcome, UsageError> {
-        let mut history = History::read(&directory.join(HISTORY))?;
         let Recorded { violation, is_interrupted, mut account, .. } = recorded;
         let run = RunReport {
-            scenario: source.scenario.name.clone(),
+            scenario: setup.scenario.name.clone(),
             ops: history.checked.acknowledged,
             verdict: violation.map_or(detcd_sim::Verdict::Ok, detcd_sim::Verdict::Broken),
             ..measure(&history.lines, &setup.plan, &account)
         };
-        let mut scenario = source.scenario.clone();
+        let mut scenario = setup.scenario.clone();
         scenario.expect.marks.clear();
         // The run names these as left out.
         account.deviations.retain(|deviation| !setup.left_out_faults.contains(&deviation.template));
@@ -131,9 +165,8 @@ impl Outcome {
                 run.untested.push(format!("the bounds are untested, because {name} was left out"));
             }
         }
-        history.ending = history.ending.or(ending_of(&run));
+        let findings = findings::distinct(&directory.join(HISTORY), history, run.verdict.violation().cloned(), known)?;
         let checked = history.checked.clone();
-        let ending = history.ending.clone();
         run.tested.has_calls = checked.acknowledged > 0;
         run.tested.left_out = setup.left_out.iter().cloned().collect();
         run.tested.untested_bounds.clone_from(&run.untested);
@@ -143,32 +176,43 @@ impl Outcome {
             run.tested.unmet.extend(waived.into_iter().map(|what| format!("a minimum of [expect], with {what}")));
         }
         let unchecked = (checked.exit_status() == EXIT_NOT_JUDGED).then(|| checked.detail.clone().unwrap_or_default());
-        let has_passed = ending.is_none() && !is_interrupted;
+        let has_passed = findings.is_empty() && !is_interrupted;
         let inconclusive = if has_passed { run.why_inconclusive().or(unchecked) } else { None };
-        let outcome = Outcome { setup, run, checked, ending, is_interrupted, inconclusive, directory: None };
-        if !keep && matches!(outcome.exit_status(), 0 | EXIT_INTERRUPTED) {
-            let removed = std::fs::remove_dir_all(&directory);
-            return removed.map(|()| outcome).map_err(|error| UsageError(format!("{}: {error}", directory.display())));
+        let last_lines = account.last_lines;
+        Ok(Outcome { setup, run, checked, findings, last_lines, is_interrupted, inconclusive, directory: None })
+    }
+
+    /// Writes the report, which is about the first violation.
+    fn write_report(&self, mut history: History, directory: &Path) -> Result<(), UsageError> {
+        history.ending = self.findings.first().map(|found| found.ending.clone());
+        history.checked.finding = self.findings.first().map(|found| found.finding.clone()).unwrap_or_default();
+        if history.ending.as_ref().is_some_and(|ending| ending.kind == Verdict::Crash) {
+            self.last_lines.iter().for_each(|line| history.checked.finding.actual += &format!("\n{line}"));
         }
-        let mut run = Observed { scenario: source.toml.clone(), ..Observed::of_history(outcome.title(), history) };
+        let scenario = shrink::text(&self.setup.scenario);
+        let mut run = Observed { scenario, ..Observed::of_history(self.title(), history) };
         run.path = Some(directory.join(HISTORY));
-        run.impact = Some(outcome.run.impact.clone());
-        let inconclusive = outcome.inconclusive.as_ref().map(|why| format!("inconclusive: {why}"));
-        let warnings = run.warning.into_iter().chain(inconclusive).chain(outcome.left_out());
-        run.warning = warnings.chain(outcome.run.warnings.clone()).reduce(|one, other| format!("{one}; {other}"));
-        write_report(&[Origin::Observed(Box::new(run))], &directory.join(REPORT))?;
-        Ok(Outcome { directory: Some(directory), ..outcome })
+        run.impact = Some(self.run.impact.clone());
+        let inconclusive = self.inconclusive.as_ref().map(|why| format!("inconclusive: {why}"));
+        let others = self.findings.iter().skip(1).map(|found| format!("also: {}", describe(&found.ending)));
+        let warnings = run.warning.into_iter().chain(inconclusive).chain(others).chain(self.left_out());
+        run.warning = warnings.chain(self.run.warnings.clone()).reduce(|one, other| format!("{one}; {other}"));
+        write_report(&[Origin::Observed(Box::new(run))], &directory.join(REPORT)).map(drop)
+    }
+
+    /// Returns the first violation that is not known.
+    fn ending(&self) -> Option<&Ending> {
+        self.findings.first().filter(|found| found.known_as.is_none()).map(|found| &found.ending)
     }
 
     pub fn verdict(&self) -> Verdict {
-        self.ending.as_ref().map_or(Verdict::Ok, |ending| ending.kind)
+        self.ending().map_or(Verdict::Ok, |ending| ending.kind)
     }
 
     pub fn exit_status(&self) -> u8 {
         match self.verdict() {
             Verdict::Ok if self.is_interrupted => EXIT_INTERRUPTED,
             Verdict::Ok if self.inconclusive.is_some() => EXIT_NOT_JUDGED,
-            Verdict::Ok => self.checked.exit_status(),
             verdict => verdict.exit_status(),
         }
     }
@@ -178,6 +222,7 @@ impl Outcome {
         match self.exit_status() {
             EXIT_INTERRUPTED => "interrupted",
             EXIT_NOT_JUDGED => "not-judged",
+            0 if !self.findings.is_empty() => "known",
             _ => self.verdict().word(),
         }
     }
@@ -190,7 +235,13 @@ impl Outcome {
     /// Names what the scenario has, and this level has not.
     pub fn left_out(&self) -> Option<String> {
         let names = Vec::from_iter(self.setup.left_out.iter().cloned());
-        (!names.is_empty()).then(|| format!("not tested, because this level leaves them out: {}", names.join(", ")))
+        let disks = self.setup.disk_obstacle.as_ref().map(|why| format!("; there are no disk faults, because {why}"));
+        let names = names.join(", ") + &disks.unwrap_or_default();
+        (!names.is_empty()).then(|| format!("not tested, because this level or server leaves them out: {names}"))
+    }
+
+    pub(crate) fn steps(&self) -> &[StepResult] {
+        &self.run.impact.steps
     }
 
     fn file(&self, name: &str) -> Option<String> {
@@ -209,8 +260,8 @@ impl Outcome {
             seed: self.setup.seed,
             leader_changes: self.run.leader_changes,
             verdict: self.verdict(),
-            checker: self.ending.as_ref().map(|ending| ending.checker.clone()),
-            detail: self.ending.as_ref().map(|ending| ending.detail.clone()),
+            checker: self.ending().map(|ending| ending.checker.clone()),
+            detail: self.ending().map(|ending| ending.detail.clone()),
             repro: self.file(HISTORY),
             ..RunResult::default()
         };
@@ -225,29 +276,44 @@ impl Outcome {
     }
 
     pub fn json(&self) -> String {
-        let Outcome { setup, run, checked, ending, .. } = self;
+        let Outcome { setup, run, checked, .. } = self;
+        let ending = self.ending();
+        let violations = self.findings.iter().map(|Found { ending, signature, known_as, .. }| {
+            json!({
+                "verdict": ending.kind, "checker": ending.checker, "detail": ending.detail, "at_ns": ending.at_ns,
+                "signature": signature, "known": known_as,
+            })
+        });
         let inconclusive = self.inconclusive.as_ref().map(|why| format!("inconclusive: {why}"));
-        let detail = ending.as_ref().map(|it| &it.detail).or(checked.detail.as_ref()).or(inconclusive.as_ref());
+        let unchecked = if self.findings.is_empty() { checked.detail.as_ref() } else { None };
+        let detail = ending.map(|it| &it.detail).or(unchecked).or(inconclusive.as_ref());
         let all = json!({
             "scenario": run.scenario, "seed": setup.seed, "server": setup.program.to_string_lossy(),
             "flags": setup.flags, "left_out": setup.left_out, "verdict": self.word(),
-            "checker": ending.as_ref().map(|it| &it.checker), "detail": detail, "by_key": checked.by_key,
+            "checker": ending.map(|it| &it.checker), "detail": detail, "by_key": checked.by_key,
             "unjudged": checked.unjudged, "wall_ms": run.sim_ms, "ops": run.ops, "deaths": checked.deaths,
             "faults": run.faults, "leader_changes": run.leader_changes, "shortfalls": run.shortfalls,
             "untested": run.untested, "warnings": run.warnings,
             "inconclusive": self.inconclusive, "not_tested": run.not_tested(),
+            "violations": Vec::from_iter(violations), "last_log_lines": self.last_lines,
             "impact": run.impact, "history": self.file(HISTORY), "report": self.file(REPORT),
         });
         all.to_string()
     }
 }
 
+/// Formats the verdict and the files. The alternate form, `{:#}`, leaves out the impact.
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let inconclusive = self.inconclusive.as_ref().map(|why| format!("inconclusive: {why}"));
-        let verdict = self.ending.as_ref().map(describe).or(inconclusive);
+        let verdict = self.ending().map(describe).or(inconclusive);
         writeln!(f, "{}: {}", self.title(), verdict.as_deref().unwrap_or(self.word()))?;
-        if self.ending.is_none() {
+        for found in self.findings.iter().skip(self.ending().iter().len()) {
+            let label = found.known_as.as_ref().map_or("also".into(), |name| format!("known as {name}"));
+            writeln!(f, "  {label}: {}", describe(&found.ending))?;
+        }
+        self.last_lines.iter().try_for_each(|line| writeln!(f, "  | {line}"))?;
+        if self.findings.is_empty() {
             writeln!(f, "  {}", self.checked.to_string().trim_start_matches("ok: "))?;
             self.run.shortfalls.iter().try_for_each(|what| writeln!(f, "  less than expected: {what}"))?;
         }
@@ -258,10 +324,17 @@ impl fmt::Display for Outcome {
         self.left_out().iter().try_for_each(|names| writeln!(f, "  {names}"))?;
         if let Some((report, history)) = self.file(REPORT).zip(self.file(HISTORY)) {
             writeln!(f, "  report:  {report}")?;
-            // Exits, convergence and bounds are not part of a history.
-            if self.ending.is_none() || self.ending != ending_of(&self.run) {
+            // A history shows only its first violation, and none about exits, convergence, bounds or two members.
+            if self.ending().is_none_or(|ending| Some(&ending.detail) == self.checked.detail.as_ref()) {
                 writeln!(f, "  explain: detcd-replay explain {}", quoted(&history))?;
             }
+        }
+        if let Some(directory) = self.directory.as_ref().filter(|_| self.ending().is_some()) {
+            let [directory, server] = [directory, &self.setup.program].map(|path| quoted(&path.to_string_lossy()));
+            writeln!(f, "  shrink:  detcd-sim real --shrink {directory} --server {server}")?;
+        }
+        if f.alternate() {
+            return Ok(());
         }
         writeln!(f, "\n{}", self.run.impact)?;
         let row = self.record().row;

@@ -12,6 +12,7 @@ use detcd_history::format::{Header, Writer};
 use detcd_history::recorder::{Endpoints, Log};
 use detcd_sim::check::{Violation, ViolationKind, header_revision};
 use detcd_sim::machine::{MachineId, PerMachine};
+use detcd_sim::plan::Plan;
 use detcd_sim::workload::probe_put;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -22,9 +23,10 @@ use crate::clients::{self, observe};
 use crate::nemesis::Nemesis;
 use crate::relay::Relays;
 use crate::servers::{Change, Servers};
-use crate::steps;
 use crate::support::Setup;
+use crate::watchers::Debts;
 use crate::world::{Account, POLL, World};
+use crate::{steps, users};
 
 /// The name of the history in the directory of a run.
 pub const HISTORY: &str = "history.jsonl";
@@ -124,18 +126,34 @@ async fn start(setup: &Setup, directory: &Path, is_relayed: bool) -> Result<Rc<W
         relay_ports.push(of_region.into_iter().collect());
     }
     let direct = Endpoints::on_loopback(ports.iter().copied());
-    let ready = timeout(START_TIMEOUT, wait_until_ready(&mut servers, &direct)).await;
-    let ids = ready.unwrap_or_else(|_| Err(format!("the cluster was not ready within {START_TIMEOUT:?}")));
-    let ids = ids.map_err(|why| {
+    let ready = timeout(START_TIMEOUT, async {
+        let ids = wait_until_ready(&mut servers, &direct).await?;
+        let version = match direct.connect(0).await?.call(Request::Status(Default::default())).await? {
+            Response::Status(status) => status.version,
+            _ => unreachable!("a response is that of its request"),
+        };
+        if let Some(users) = &setup.plan.users {
+            users::enable(users, &direct).await?;
+        }
+        Ok((ids, version))
+    });
+    let ready = ready.await.unwrap_or_else(|_| Err(format!("the cluster was not ready within {START_TIMEOUT:?}")));
+    let (ids, version) = ready.map_err(|why| {
         let logs = servers.save_logs(directory).map(|()| format!("; the logs are in {}", directory.display()));
         format!("--server {}: {why}{}", setup.program.display(), logs.unwrap_or_default())
     })?;
     let ids = PerMachine::from_iter(ids);
+    let log = Log::create(&directory.join(HISTORY), &header(&ids, &version, &setup.plan))?;
+    for machine in servers.members.machines() {
+        servers.disk(machine).inspect(|disk| disk.begin(machine, setup.plan.disk, setup.seed));
+    }
     Ok(Rc::new(World {
         account: Account { throttle: setup.plan.script.throttle(), ..Account::default() }.into(),
         joined: Vec::from_iter(servers.spares.iter().map(|machine| machine.number())).into(),
         plan: setup.plan.clone(),
-        log: Log::create(&directory.join(HISTORY), &header(&ids))?,
+        program: setup.program.clone(),
+        version,
+        log,
         servers: servers.into(),
         relays,
         endpoints: Vec::from_iter(ids.machines()).into(),
@@ -147,6 +165,8 @@ async fn start(setup: &Setup, directory: &Path, is_relayed: bool) -> Result<Rc<W
         acknowledged_writes: 0.into(),
         deaths: 0.into(),
         reported: 1.into(),
+        replicas: Default::default(),
+        debts: Debts::new(setup.plan.users.is_some()).into(),
         violation: None.into(),
     }))
 }
@@ -156,7 +176,7 @@ async fn wait_until_ready(servers: &mut Servers, direct: &Endpoints) -> Result<V
     let mut ids = Vec::new();
     while ids.len() + servers.spares.len() < servers.members.count() {
         for machine in servers.members.machines() {
-            if let Some(Change::Failed(why)) = servers.reconcile(machine).map_err(|error| error.to_string())? {
+            if let Some(Change::Failed(why, _)) = servers.reconcile(machine).map_err(|error| error.to_string())? {
                 return Err(why);
             }
         }
@@ -197,6 +217,10 @@ async fn play(world: &Rc<World>, faults_and_load: impl Future) {
                 return world.fail(ViolationKind::Liveness, "convergence", detail);
             }
         }
+        let first_debt = || world.debts.borrow_mut().first(world.log.now());
+        if timeout(time, world.wait_until(|| first_debt().is_none())).await.is_err() {
+            world.violation.replace(first_debt());
+        }
     };
     tokio::select! {
         () = phases => {}
@@ -204,7 +228,7 @@ async fn play(world: &Rc<World>, faults_and_load: impl Future) {
     }
 }
 
-/// Waits until `machine` has served a write and a read of all keys, and the reference watcher has caught up with that.
+/// Waits until `machine` has served a write and a read of all keys, and its reference watcher has caught up with that.
 async fn converge(world: &World, machine: MachineId) {
     let mut client = clients::direct(world, machine);
     while client.retry(|failures| (failures == 0).then(|| probe_put(world.log.new_id().into()))).await.is_none() {
@@ -213,7 +237,7 @@ async fn converge(world: &World, machine: MachineId) {
         }
     }
     let revision = client.retry(|_| Some(read_all_keys())).await.as_ref().and_then(header_revision);
-    world.wait_until(|| Some(world.reported.get()) >= revision).await;
+    world.wait_until(|| Some(world.replicas.borrow().reached(machine)) >= revision).await;
 }
 
 /// Returns the revision of `machine` if the steps have left an alarm. Listing alarms takes a commit, as a write does.
@@ -221,8 +245,7 @@ async fn revision_under_alarm(world: &World, machine: MachineId) -> Option<i64> 
     if world.plan.script.steps.is_empty() {
         return None;
     }
-    let endpoint = Endpoints::on_loopback([world.servers.borrow().client_ports()[machine]].into_iter());
-    let response = endpoint.connect(0).await.ok()?.call(Request::Alarm(Default::default())).await.ok()?;
+    let response = world.connect_directly(machine).await?.call(Request::Alarm(Default::default())).await.ok()?;
     let Response::Alarm(listed) = response else { return None };
     let is_explained = |it: &AlarmMember| {
         world.plan.script.raises_alarms || it.alarm() == AlarmType::Nospace && world.plan.has_quota()
@@ -235,7 +258,8 @@ fn finish(world: &World, directory: &Path, is_interrupted: bool) -> Result<Recor
     world.log.finish()?;
     if !world.joined.borrow().is_empty() {
         let path = directory.join(HISTORY);
-        replace_header(&path, &header(&world.all_ids())).map_err(|error| format!("{}: {error}", path.display()))?;
+        let header = header(&world.all_ids(), &world.version, &world.plan);
+        replace_header(&path, &header).map_err(|error| format!("{}: {error}", path.display()))?;
     }
     world.servers.borrow().save_logs(directory)?;
     Ok(Recorded {
@@ -247,8 +271,13 @@ fn finish(world: &World, directory: &Path, is_interrupted: bool) -> Result<Recor
     })
 }
 
-fn header(ids: &PerMachine<u64>) -> Header {
-    Header { has_faults: true, ..Header::of_real_cluster(ids.iter().copied().collect()) }
+fn header(ids: &PerMachine<u64>, version: &str, plan: &Plan) -> Header {
+    Header {
+        has_faults: true,
+        has_users: plan.users.is_some(),
+        server_version: Some(version.into()),
+        ..Header::of_real_cluster(ids.iter().copied().collect())
+    }
 }
 
 /// The header must list all members, but the ID of one that joins is not known when the file is created.

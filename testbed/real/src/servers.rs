@@ -10,11 +10,14 @@ use detcd_harness::cluster::{Cluster, ClusterError, ClusterOptions, MemberProces
 use detcd_sim::machine::{MachineId, PerMachine};
 
 use crate::dialler;
+use crate::disk::{Disk, Mount};
 use crate::relay::Relays;
 use crate::support::Setup;
 
 /// A member that is still running this long after SIGTERM is killed, as a service manager would do.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How many lines of its log are shown if a member exits by itself.
+const LAST_LINES: usize = 12;
 
 /// The processes of a run. Dropping this kills them and deletes their data.
 pub struct Servers {
@@ -31,6 +34,8 @@ pub struct Servers {
     overrides: BTreeMap<MachineId, usize>,
     /// The flags of a member that joins later, besides its name, directory and URLs.
     joining_flags: Vec<String>,
+    /// Empty if the members use the host's disk. They are unmounted before the cluster's folder is deleted.
+    mounts: Vec<Mount>,
     cluster: Cluster,
     relays: Rc<Relays>,
 }
@@ -41,6 +46,10 @@ pub struct Member {
     pub crashes: i32,
     pub restarts: i32,
     pub pauses: i32,
+    /// The faults of its disk that may end its process.
+    pub disk_errors: i32,
+    /// Whether its process has ended over such a fault.
+    has_halted: bool,
     is_paused: bool,
     stopping_since: Option<Instant>,
 }
@@ -56,8 +65,8 @@ impl Member {
 pub enum Change {
     Started,
     Stopped,
-    /// It has exited by itself, for this reason.
-    Failed(String),
+    /// It has exited by itself, for this reason and with these last lines of its log.
+    Failed(String, Vec<String>),
 }
 
 impl Servers {
@@ -80,7 +89,12 @@ impl Servers {
             }
             cluster.set_arguments(index, [&arguments[..], flags].concat());
         }
+        let mut mounts = Vec::new();
+        for member in cluster.members().iter().filter(|_| setup.has_model_disks) {
+            mounts.push(Mount::new(&member.data_dir()).map_err(|error| format!("mount a disk: {error}"))?);
+        }
         Ok(Servers {
+            mounts,
             members: PerMachine::new(setup.flags.len(), |_| Member::default()),
             may_leave: BTreeSet::new(),
             spares,
@@ -131,6 +145,11 @@ impl Servers {
         &self.cluster.members()[machine.place()]
     }
 
+    /// Returns a member's disk, unless it uses the host's.
+    pub(crate) fn disk(&self, machine: MachineId) -> Option<&Disk> {
+        self.mounts.get(machine.place()).map(|mount| &*mount.disk)
+    }
+
     /// Returns the ports on which the members themselves serve clients.
     pub fn client_ports(&self) -> PerMachine<u16> {
         self.cluster.members().iter().map(|member| member.client_port()).collect()
@@ -138,22 +157,32 @@ impl Servers {
 
     /// Starts, signals or reaps a member's process, as its active faults demand.
     pub fn reconcile(&mut self, machine: MachineId) -> Result<Option<Change>, ClusterError> {
-        let (member, cluster, index) = (&mut self.members[machine], &mut self.cluster, machine.place());
+        let member = &mut self.members[machine];
+        let cluster = &mut self.cluster;
+        let index = machine.place();
+        let disk = self.mounts.get(index).map(|mount| &*mount.disk);
         if cluster.members()[index].pid().is_none() {
             let is_unlisted = self.leaving.contains(&machine) || self.spares.contains(&machine);
-            if member.crashes + member.restarts + member.pauses > 0 || is_unlisted {
+            let is_halted = member.has_halted && member.disk_errors > 0;
+            if member.crashes + member.restarts + member.pauses > 0 || is_halted || is_unlisted {
                 return Ok(None);
             }
-            *member = Member::default();
-            cluster.launch(index)?;
+            *member = Member { disk_errors: member.disk_errors, ..Member::default() };
+            let mut launch = || cluster.launch(index).map(|()| cluster.members()[index].pid());
+            match disk {
+                Some(disk) => disk.start(launch)?,
+                None => _ = launch()?,
+            }
             if let Some(pid) = self.relays.pids.borrow_mut().get_mut(index) {
                 *pid = cluster.members()[index].pid();
             }
             return Ok(Some(Change::Started));
         }
         if let Some(status) = cluster.poll_exit(index)? {
+            member.has_halted = disk.is_some_and(Disk::reap);
             return Ok(Some(match member.stopping_since {
                 Some(_) => Change::Stopped,
+                None if member.has_halted => Change::Stopped,
                 None if status.success() && self.leaving.contains(&machine) => Change::Stopped,
                 None if status.success() && self.may_leave.contains(&machine) => {
                     self.leaving.insert(machine);
@@ -161,11 +190,13 @@ impl Servers {
                 }
                 None if status.code() == Some(1) && self.joining.contains(&machine) => Change::Stopped,
                 None => {
-                    Change::Failed(format!("{machine} exited ({status}): {}", cause(&cluster.members()[index].log())))
+                    let (cause, lines) = last_words(&cluster.members()[index].log());
+                    Change::Failed(format!("{machine} exited ({status}): {cause}"), lines)
                 }
             }));
         }
         if member.crashes > 0 || member.stopping_since.is_some_and(|since| since.elapsed() > STOP_TIMEOUT) {
+            disk.inspect(|disk| disk.kill());
             cluster.kill(index);
             return Ok(Some(Change::Stopped));
         }
@@ -199,14 +230,41 @@ impl Servers {
 
 impl Drop for Servers {
     fn drop(&mut self) {
+        for (index, mount) in self.mounts.iter().enumerate() {
+            mount.disk.kill();
+            self.cluster.kill(index);
+        }
         self.cluster.members().iter().flat_map(|it| [it.client_port(), it.peer_port()]).for_each(release_port);
     }
 }
 
-/// Returns the line of a log that most likely says why its process has exited.
-fn cause(log: &str) -> &str {
+/// Returns the message of a log that most likely says why its process has exited, and the lines around it.
+fn last_words(log: &str) -> (String, Vec<String>) {
+    let shorten = |line: &str| line[..line.floor_char_boundary(400)].to_string();
+    let lines = Vec::from_iter(log.lines().filter(|line| !line.trim().is_empty()));
     let is_cause =
         |line: &&str| ["panic", "fatal", "flag provided", "error: "].iter().any(|word| line.starts_with(word));
-    let line = log.lines().find(is_cause).or(log.trim_end().lines().next_back()).unwrap_or("its log is empty");
-    &line[..line.floor_char_boundary(400)]
+    let at = lines.iter().position(is_cause).unwrap_or(lines.len().saturating_sub(1));
+    // A panic is followed by the stacks of all goroutines.
+    let end = lines.len().min(at + LAST_LINES - 2);
+    let shown = lines[end.saturating_sub(LAST_LINES)..end].iter().map(|line| shorten(line)).collect();
+    let line = lines.get(at).copied().unwrap_or("its log is empty");
+    let json = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
+    let message = Vec::from_iter(["msg", "error"].iter().filter_map(|field| json[field].as_str())).join(": ");
+    (shorten(if message.is_empty() { line } else { &message }), shown)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_words_are_the_start_of_a_panic_or_else_the_last_message() {
+        let stacks = "main.go:1\n".repeat(100);
+        let (cause, lines) = last_words(&format!("one\ntwo\nthree\npanic: oh\n\n{stacks}"));
+        assert_eq!((&cause[..], &lines[0][..], lines.len()), ("panic: oh", "two", LAST_LINES));
+        let (cause, lines) = last_words("one\n{\"level\":\"fatal\",\"msg\":\"no WAL\",\"error\":\"EOF\"}\n");
+        assert_eq!((&cause[..], lines.len()), ("no WAL: EOF", 2));
+        assert_eq!(last_words(""), ("its log is empty".into(), vec![]));
+    }
 }

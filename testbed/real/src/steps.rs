@@ -17,7 +17,7 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::{FaultSpec, KnobSpec};
 use detcd_sim::steps::{Call, Input, Interpreter, Listed, Next, Stage, Watch};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_local};
 use tokio::time::timeout;
 
 use crate::balanced::Members;
@@ -129,6 +129,10 @@ impl Stage for Processes<'_> {
         self.world.servers.borrow().process(machine).pid().is_some()
     }
 
+    fn is_stopping(&self, machine: MachineId) -> bool {
+        self.is_running(machine) && self.world.servers.borrow().members[machine].is_stopping()
+    }
+
     fn peer_url(&self, machine: MachineId) -> String {
         self.world.servers.borrow().advertised_peer_url(machine)
     }
@@ -165,7 +169,7 @@ impl Stage for Processes<'_> {
     fn watch(&mut self, step: usize, machine: MachineId, watch: Watch) {
         let inputs = self.inputs.clone();
         let report = move |response| drop(inputs.send((step, Input::Watched(response))));
-        self.tasks.spawn_local(clients::watch_for_step(Rc::clone(self.world), machine, watch, report));
+        spawn_local(clients::watch_for_step(Rc::clone(self.world), machine, watch, report));
     }
 
     fn inject(&mut self, spec: &FaultSpec, fault: Episode) -> Result<Vec<MachineId>, String> {
@@ -179,7 +183,8 @@ impl Stage for Processes<'_> {
     fn configure(&mut self, machine: MachineId, config: &NodeConfig) {
         let planned = KnobSpec::of(self.world.plan.nodes[machine].clone()).fields();
         let changed = KnobSpec::of(config.clone()).fields().into_iter().filter(|knob| !planned.contains(knob));
-        self.world.servers.borrow_mut().override_flags(machine, changed.filter_map(support::flag_of).collect());
+        let flags = changed.filter_map(|knob| support::flag_of(&self.world.program, &knob)).collect();
+        self.world.servers.borrow_mut().override_flags(machine, flags);
     }
 
     fn join(&mut self, machine: MachineId) {

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -9,10 +10,10 @@ use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::AlarmType;
 use detcd_core::types::Revision;
 use detcd_history::format::{ClusterEvent, What};
-use detcd_history::recorder::{Endpoints, Log};
+use detcd_history::recorder::{Connection, Log, TIMEOUT};
 use detcd_sim::check::{Finding, Violation, ViolationKind};
-use detcd_sim::faults::Deviation;
-use detcd_sim::history::Nanos;
+use detcd_sim::faults::{Deviation, Strike};
+use detcd_sim::history::{HistoryEvent, Nanos};
 use detcd_sim::impact::overview::Sample;
 use detcd_sim::impact::{Due, StepResult};
 use detcd_sim::machine::{MachineId, PerMachine};
@@ -21,8 +22,12 @@ use detcd_sim::plan::{Plan, Throttle};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use crate::clients::Library as _;
 use crate::relay::{Relays, dial};
+use crate::replicas::Replicas;
 use crate::servers::{Change, Member, Servers};
+use crate::users;
+use crate::watchers::Debts;
 
 /// The interval at which processes, leaders and conditions are polled.
 pub const POLL: Duration = Duration::from_millis(50);
@@ -43,11 +48,18 @@ pub struct Account {
     pub samples: Vec<Sample>,
     /// The voters, once a step has learned them.
     pub voters: Vec<MachineId>,
+    /// The last lines of the log of a member that has exited by itself.
+    pub last_lines: Vec<String>,
+    /// Each strike that was applied, with its start and its end.
+    pub strikes: Vec<(Strike, Nanos, Option<Nanos>)>,
 }
 
 pub struct World {
     pub account: RefCell<Account>,
     pub plan: Plan,
+    pub program: PathBuf,
+    /// The version in the members' `Status`.
+    pub version: String,
     pub log: Log,
     pub servers: RefCell<Servers>,
     pub relays: Rc<Relays>,
@@ -71,6 +83,8 @@ pub struct World {
     pub deaths: Cell<u64>,
     /// The newest revision that the reference watcher has reported.
     pub reported: Cell<Revision>,
+    pub(crate) replicas: RefCell<Replicas>,
+    pub(crate) debts: RefCell<Debts>,
     /// A violation that the history does not show. It ends the run.
     pub violation: RefCell<Option<Violation>>,
 }
@@ -81,6 +95,28 @@ impl World {
         let id = self.log.new_id().into();
         self.account.borrow_mut().assigned.extend(due.map(|due| (id, due)));
         id
+    }
+
+    /// Appends an event of a client to the history.
+    pub(crate) fn record(&self, event: HistoryEvent) {
+        self.debts.borrow_mut().take(self.log.now(), &event);
+        self.log.event(event);
+    }
+
+    /// Returns root, if the run has users.
+    pub(crate) fn root(&self) -> Option<&'static str> {
+        self.plan.users.as_ref().map(|_| users::ROOT)
+    }
+
+    /// Connects to a member as root, bypassing the relays.
+    pub(crate) async fn connect_directly(&self, machine: MachineId) -> Option<Connection> {
+        let port = self.servers.borrow().client_ports()[machine];
+        Connection::connect_as(&[port], TIMEOUT, self.root()).await
+    }
+
+    /// Returns whether the clients have stopped making calls.
+    pub(crate) fn is_load_over(&self) -> bool {
+        self.log.now() >= self.load_ends_at.get()
     }
 
     /// Returns the ports on which `client` reaches `members`, or `None` if the first of them does not listen.
@@ -177,19 +213,24 @@ impl World {
     /// Brings a member's process in line with its faults, and records what has changed.
     pub fn reconcile(&self, machine: MachineId) {
         let change = self.servers.borrow_mut().reconcile(machine);
-        let Some(change) = change.unwrap_or_else(|error| Some(Change::Failed(error.to_string()))) else { return };
+        let Some(change) = change.unwrap_or_else(|error| Some(Change::Failed(error.to_string(), Vec::new()))) else {
+            return;
+        };
         self.statuses.borrow_mut().remove(&machine);
         let activity = if matches!(change, Change::Started) { Activity::Active } else { Activity::Down };
         self.relays.network.borrow_mut().set_activity(machine, activity);
         let id = self.all_ids()[machine];
         self.log.append(match change {
             Change::Started => What::Cluster(ClusterEvent::Started(id)),
-            Change::Stopped | Change::Failed(_) => {
+            Change::Stopped | Change::Failed(..) => {
                 self.deaths.update(|count| count + 1);
                 What::Died(id)
             }
         });
-        if let Change::Failed(why) = change {
+        if let Change::Failed(why, lines) = change
+            && self.violation.borrow().is_none()
+        {
+            self.account.borrow_mut().last_lines = lines;
             self.fail(ViolationKind::Crash, "no-halt", why);
         }
     }
@@ -204,11 +245,10 @@ impl World {
 
     /// Polls a member's `Status`, and records each change of its term or leader.
     pub async fn poll_status(self: Rc<Self>, machine: MachineId) {
-        let (member, port) = (self.all_ids()[machine], self.servers.borrow().client_ports()[machine]);
-        let endpoint = Endpoints::on_loopback([port].into_iter());
+        let member = self.all_ids()[machine];
         while !self.has_left(machine) {
-            let mut connection = endpoint.connect(0).await;
-            while let Ok(connection) = &mut connection
+            let mut connection = self.connect_directly(machine).await;
+            while let Some(connection) = &mut connection
                 && let Ok(Response::Status(status)) = connection.call(Request::Status(Default::default())).await
                 // A response can outlive its sender.
                 && self.servers.borrow().members[machine].crashes == 0

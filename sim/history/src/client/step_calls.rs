@@ -50,7 +50,13 @@ impl<D: StepDialer> StepCalls<D> {
         }
         match outcome {
             Outcome::Ok(response) => Ok(response),
-            Outcome::Failed(status) => Err(message.unwrap_or(status.message().into())),
+            Outcome::Failed(status) => {
+                // A new connection logs in again.
+                if status.refuses_caller() {
+                    self.disconnect(call.machine);
+                }
+                Err(message.unwrap_or(status.message().into()))
+            }
             Outcome::Unknown => {
                 self.disconnect(call.machine);
                 Err(message.unwrap_or_else(silence))

@@ -13,7 +13,7 @@ use super::messages::{request_from_json, request_to_json, response_from_json, re
 use super::{ClusterEvent, FORMAT, Header, Line, VERSION, What};
 
 pub(super) fn header_to_json(header: &Header) -> Value {
-    let Header { members, witness, txn_ops_max, clock_skew_ppm_max, clock_steps, has_users, has_faults } = header;
+    let Header { members, witness, txn_ops_max, clock_skew_ppm_max, clock_steps, has_users, has_faults, .. } = header;
     let witness = match witness {
         Witness::Live => "live",
         Witness::Recorded => "recorded",
@@ -28,6 +28,9 @@ pub(super) fn header_to_json(header: &Header) -> Value {
     }
     if *has_faults {
         (json["version"], json["faults"]) = (VERSION.into(), true.into());
+    }
+    if let Some(version) = &header.server_version {
+        json["server_version"] = version.as_str().into();
     }
     json
 }
@@ -62,10 +65,11 @@ pub(super) fn header_from_json(value: &Value) -> Result<Header, JsonError> {
     let clock_steps = taken.optional("clock_steps_ns")?.unwrap_or(0);
     let has_users = taken.optional("users")?.unwrap_or(false);
     let has_faults = taken.optional("faults")?.unwrap_or(false);
+    let server_version = taken.optional("server_version")?;
     taken.end()?;
     let txn_ops_max =
         usize::try_from(txn_ops_max).map_err(|_| JsonError::new("the value is too large").inside("max_txn_ops"))?;
-    Ok(Header { members, witness, txn_ops_max, clock_skew_ppm_max, clock_steps, has_users, has_faults })
+    Ok(Header { members, witness, txn_ops_max, clock_skew_ppm_max, clock_steps, has_users, has_faults, server_version })
 }
 
 /// Converts a line to JSON. Returns `None` if the format does not support its RPC.

@@ -50,6 +50,8 @@ pub struct Header {
     pub has_users: bool,
     /// Whether the recorder controlled the members, so that the history has all faults, crashes and restarts.
     pub has_faults: bool,
+    /// The members' version, as `Status` has it. The checkers follow that release where releases differ on purpose.
+    pub server_version: Option<String>,
 }
 
 impl Header {
@@ -64,6 +66,7 @@ impl Header {
             clock_steps: 0,
             has_users: false,
             has_faults: false,
+            server_version: None,
         }
     }
 }

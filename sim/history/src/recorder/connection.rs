@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_sim::history::Outcome;
 use prost::Message;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Streaming;
 use tonic::client::Grpc;
@@ -37,7 +40,10 @@ pub struct Connection {
 }
 
 /// The responses to one watcher.
-pub struct WatchStream(Streaming<pb::WatchResponse>);
+pub struct WatchStream {
+    responses: Streaming<pb::WatchResponse>,
+    requests: mpsc::UnboundedSender<RequestUnion>,
+}
 
 impl WatchStream {
     /// Returns the next response, or `None` if the stream has ended or has been silent for [`TIMEOUT`].
@@ -48,7 +54,20 @@ impl WatchStream {
     /// Like [`WatchStream::receive`], but returns the message of an error.
     #[doc(hidden)]
     pub async fn try_receive(&mut self) -> Result<Option<pb::WatchResponse>, String> {
-        within(TIMEOUT, self.0.message()).await
+        within(TIMEOUT, self.responses.message()).await
+    }
+
+    /// Like [`WatchStream::try_receive`], but waits for as long as the stream is open.
+    #[doc(hidden)]
+    pub async fn next(&mut self) -> Result<Option<pb::WatchResponse>, String> {
+        self.responses.message().await.map_err(message_of)
+    }
+
+    /// Asks for a progress notification.
+    #[doc(hidden)]
+    pub fn request_progress(&self) {
+        // If the stream has ended, the next response says so.
+        let _ = self.requests.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
     }
 }
 
@@ -59,10 +78,12 @@ fn cause(error: impl Error) -> String {
         .map_or(error.to_string(), ToString::to_string)
 }
 
+fn message_of(status: tonic::Status) -> String {
+    if status.source().is_some() { cause(status) } else { status.message().into() }
+}
+
 async fn within<T>(timeout: Duration, work: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, String> {
-    let message =
-        |status: tonic::Status| if status.source().is_some() { cause(status) } else { status.message().into() };
-    tokio::time::timeout(timeout, work).await.map_err(|_| "request timed out")?.map_err(message)
+    tokio::time::timeout(timeout, work).await.map_err(|_| "request timed out")?.map_err(message_of)
 }
 
 impl Endpoints {
@@ -70,6 +91,12 @@ impl Endpoints {
     pub fn on_loopback(ports: impl Iterator<Item = u16>) -> Endpoints {
         let endpoint = |port| Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("a valid URL");
         Endpoints { endpoints: ports.map(endpoint).collect(), login: None }
+    }
+
+    /// Makes each connection log in as this user.
+    #[doc(hidden)]
+    pub fn with_user(self, name: &str, password: &str) -> Endpoints {
+        Endpoints { login: Some(pb::AuthenticateRequest { name: name.into(), password: password.into() }), ..self }
     }
 
     pub(super) fn of(options: &Options) -> Result<Endpoints, String> {
@@ -116,7 +143,8 @@ impl Connection {
     /// Sends a request and waits for the response. The error is the message of the gRPC status.
     ///
     /// # Panics
-    /// If the history format does not [support](crate::format::supports) the request, and no step can send it.
+    /// If the history format does not [support](crate::format::supports) the request, and no step or edit of users sends
+    /// it.
     pub async fn call(&mut self, request: Request) -> Result<Response, String> {
         match request {
             Request::Range(it) => self.ask("KV/Range", it).await.map(Response::Range),
@@ -141,6 +169,14 @@ impl Connection {
             }
             Request::MemberRemove(it) => self.ask("Cluster/MemberRemove", it).await.map(Response::MemberRemove),
             Request::MemberPromote(it) => self.ask("Cluster/MemberPromote", it).await.map(Response::MemberPromote),
+            Request::AuthEnable(it) => self.ask("Auth/AuthEnable", it).await.map(Response::AuthEnable),
+            Request::UserAdd(it) => self.ask("Auth/UserAdd", it).await.map(Response::UserAdd),
+            Request::UserGrantRole(it) => self.ask("Auth/UserGrantRole", it).await.map(Response::UserGrantRole),
+            Request::UserRevokeRole(it) => self.ask("Auth/UserRevokeRole", it).await.map(Response::UserRevokeRole),
+            Request::RoleAdd(it) => self.ask("Auth/RoleAdd", it).await.map(Response::RoleAdd),
+            Request::RoleGrantPermission(it) => {
+                self.ask("Auth/RoleGrantPermission", it).await.map(Response::RoleGrantPermission)
+            }
             other => unreachable!("histories have no {}", other.name()),
         }
     }
@@ -161,8 +197,10 @@ impl Connection {
 
     /// Opens a stream with one watcher.
     pub async fn watch(&mut self, create: pb::WatchCreateRequest) -> Result<WatchStream, String> {
-        let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
-        self.open("Watch/Watch", tokio_stream::once(request).chain(tokio_stream::pending())).await.map(WatchStream)
+        let (requests, later) = mpsc::unbounded_channel();
+        let all = tokio_stream::once(RequestUnion::CreateRequest(create)).chain(UnboundedReceiverStream::new(later));
+        let responses = self.open("Watch/Watch", all.map(|it| pb::WatchRequest { request_union: Some(it) })).await?;
+        Ok(WatchStream { responses, requests })
     }
 
     async fn ask<A: Message + Default + 'static>(

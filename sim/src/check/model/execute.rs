@@ -12,6 +12,7 @@ use pb::request_op::Request as Op;
 use pb::response_op::Response as Answer;
 
 use super::{KeyRange, Store, show, show_kv, tombstone};
+use crate::check::dialect::{Dialect, Difference};
 use crate::check::{Finding, Source};
 use crate::sorted::SortedMap;
 
@@ -151,7 +152,7 @@ impl Run<'_> {
         } else {
             self.list(&wanted)
         };
-        compare_range(range, all, actual).map_err(Refused::Otherwise)
+        compare_range(range, all, actual, self.store.dialect).map_err(Refused::Otherwise)
     }
 
     fn plain_put(&mut self, put: &pb::PutRequest, actual: Option<&pb::PutResponse>) -> Result<(), Refused> {
@@ -363,7 +364,12 @@ fn compare_kv(what: &str, actual: Option<&KeyValue>, expected: Option<&KeyValue>
 
 /// Compares a range response with `all`, the keys of the range in byte order (contract, section 1.1: count, limit,
 /// filters, sort, keys_only).
-fn compare_range(range: &pb::RangeRequest, all: Vec<KeyValue>, actual: &pb::RangeResponse) -> Result<(), Finding> {
+fn compare_range(
+    range: &pb::RangeRequest,
+    all: Vec<KeyValue>,
+    actual: &pb::RangeResponse,
+    dialect: Dialect,
+) -> Result<(), Finding> {
     if usize::try_from(actual.count) != Ok(all.len()) {
         return Err(finding!("it counts {} keys", actual.count).instead_of(Source::Model, all.len()));
     }
@@ -385,7 +391,7 @@ fn compare_range(range: &pb::RangeRequest, all: Vec<KeyValue>, actual: &pb::Rang
         let Some(kv) = unused.remove(&actual.key) else {
             return Err(finding!("it has key {}, which does not belong there", show(&actual.key)).about(&actual.key));
         };
-        let expected = as_shown(range, kv);
+        let expected = as_shown(range, kv, dialect);
         if *actual != expected {
             return Err(finding!("it has {}", show_kv(actual)).instead_of(Source::Model, show_kv(&expected)));
         }
@@ -443,10 +449,11 @@ fn same_rank(target: SortTarget, a: &KeyValue, b: &KeyValue) -> bool {
 
 /// A key as a response shows it. From etcd 3.7 on `keys_only` is answered from the index, which knows no lease, unless
 /// the sort needs the value (contract, section 0).
-fn as_shown(range: &pb::RangeRequest, kv: &KeyValue) -> KeyValue {
+fn as_shown(range: &pb::RangeRequest, kv: &KeyValue, dialect: Dialect) -> KeyValue {
     if !range.keys_only {
         return kv.clone();
     }
-    let lease = if range.sort_target() == SortTarget::Value { kv.lease } else { 0 };
+    let has_lease = range.sort_target() == SortTarget::Value || dialect.has(Difference::KeysOnlyHasLeases);
+    let lease = if has_lease { kv.lease } else { 0 };
     KeyValue { value: Bytes::new(), lease, ..kv.clone() }
 }

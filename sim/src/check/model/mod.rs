@@ -74,6 +74,8 @@ impl Change {
 /// The state of the model at every revision that a check may still need.
 #[derive(Debug)]
 pub(crate) struct Store {
+    /// How its reads are shown.
+    pub(crate) dialect: super::dialect::Dialect,
     head: Revision,
     /// Reads at this revision and later ones can be judged.
     floor: Revision,
@@ -90,6 +92,7 @@ impl Store {
     /// The empty store, at revision 1 (contract, section 1).
     pub(crate) fn new() -> Store {
         Store {
+            dialect: Default::default(),
             head: 1,
             floor: 1,
             keys: SortedMap::new(),

@@ -137,13 +137,15 @@ pub struct Serializability {
 impl Serializability {
     /// Creates the checker for a run that starts with an empty store.
     pub fn new(config: &CheckConfig) -> Serializability {
+        let mut store = Store::new();
+        store.dialect = config.dialect;
         Serializability {
             witness: config.witness,
             members: config.members.clone(),
             txn_ops_max: config.txn_ops_max,
             is_simulated: config.is_simulated(),
             ending: Vec::new(),
-            store: Store::new(),
+            store,
             seq: 0,
             at: 0,
             steps: 0,
@@ -313,9 +315,14 @@ impl Serializability {
             return Ok(());
         }
         self.ownership.add_revision(self.seq, lease.is_some());
+        // A wrong read must not keep the write from claiming its revision, because the check may go on.
+        let mut verdict = Ok(());
         for deferred in self.deferred.remove(&revision).unwrap_or_default() {
-            self.judge(deferred.op, deferred.operation, &deferred.response, revision)?;
+            let judged = self.judge(deferred.op, deferred.operation, &deferred.response, revision);
+            let is_write = has_effect(&deferred.response);
+            verdict = if is_write { judged.and(verdict) } else { verdict.and(judged) };
         }
+        verdict?;
         for suspect in std::mem::take(&mut self.suspects) {
             self.check_refusal(suspect.op, &suspect.operation, suspect.status, false)?;
         }

@@ -9,8 +9,9 @@
 //!   rule.
 //! * A revision is never split across responses, unless the watcher allows fragments and the response is marked as one.
 //! * A response without events that is neither `created` nor `canceled` is a progress notification (a bookmark). No
-//!   event up to its header revision may follow, and bookmarks never decrease. The headers of other responses are not
-//!   bookmarks, but are at least as new as their events. No header has a revision that does not exist.
+//!   event up to its header revision may follow, bookmarks never decrease, and none is below the start revision. The
+//!   headers of other responses are not bookmarks, but are at least as new as their events. No header has a revision
+//!   that does not exist.
 //! * `prev_kv` is present only if it was requested, and is then the key as of the previous revision. It is absent if
 //!   the key did not exist, and may be absent if a compaction may have removed it.
 //! * The server cancels a watcher only with the revision of a compaction that may have happened and that is newer than
@@ -163,6 +164,8 @@ pub struct Watches {
     waiting: SortedSet<WatcherId>,
     /// Those of them that have ended meanwhile.
     ended: SortedSet<WatcherId>,
+    /// The watchers that have broken a rule. If the check goes on, their responses are ignored.
+    failed: SortedSet<WatcherId>,
     compactions_open: SortedMap<OpId, Revision>,
     compacted_certain: Revision,
     streams: Streams,
@@ -187,6 +190,7 @@ impl Watches {
             of_ranges: SortedSet::new(),
             waiting: SortedSet::new(),
             ended: SortedSet::new(),
+            failed: SortedSet::new(),
             compactions_open: SortedMap::new(),
             compacted_certain: 0,
             streams: Streams::new(config.members.count()),
@@ -268,9 +272,11 @@ impl Watches {
             }
         }
         let waiting: Vec<WatcherId> = self.waiting.iter().copied().collect();
+        let mut verdict = Ok(());
         for id in waiting {
-            self.catch_up(id)?;
+            verdict = verdict.and(self.catch_up_or_fail(id));
         }
+        verdict?;
         if revision % FORGET_EVERY == 0 {
             self.forget()?;
         }
@@ -278,11 +284,23 @@ impl Watches {
     }
 
     fn receive(&mut self, id: WatcherId, response: &WatchResponse) -> Result<(), Finding> {
+        if self.failed.contains(&id) {
+            return Ok(());
+        }
         let Some(watcher) = self.watchers.get_mut(&id).filter(|_| !self.ended.contains(&id)) else {
             return Err(finding!("watcher {} received something after its end", id.0).about(id));
         };
         watcher.deferred.push_back(response.clone());
-        self.catch_up(id)
+        self.catch_up_or_fail(id)
+    }
+
+    fn catch_up_or_fail(&mut self, id: WatcherId) -> Result<(), Finding> {
+        self.catch_up(id).inspect_err(|_| {
+            self.failed.insert(id);
+            self.waiting.remove(&id);
+            self.ended.remove(&id);
+            self.end(id);
+        })
     }
 
     /// Checks those responses of a watcher that the reference watcher has caught up with: in a live run, all.

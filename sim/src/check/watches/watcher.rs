@@ -220,6 +220,11 @@ impl Watcher {
         if self.within > 0 {
             return Err(finding!("it got a bookmark in the middle of a revision").about(Topic::WatchProgress));
         }
+        if header < self.start {
+            return Err(finding!("it got a bookmark of revision {header} before its start revision {}", self.start)
+                .about_revision(header)
+                .about(Topic::WatchProgress));
+        }
         if header < self.seen {
             return Err(finding!("it got a bookmark of revision {header} after one or an event of {}", self.seen)
                 .about_revision(header)

@@ -87,6 +87,7 @@ enum Strength {
     Millis(RangeInclusive<u64>),
     Micros(RangeInclusive<u64>),
     Factor(RangeInclusive<u64>),
+    Ordinal(RangeInclusive<u64>),
 }
 
 /// The levels that can inject a kind. `levels.rs` says what the others do with it.
@@ -177,10 +178,10 @@ impl FaultKind {
 
     /// Returns the valid range of `strength`, or `None` if this kind has no strength.
     pub fn strengths(self) -> Option<RangeInclusive<u64>> {
-        use Strength::{Factor, Micros, Millis, Permille, Unscaled};
+        use Strength::{Factor, Micros, Millis, Ordinal, Permille, Unscaled};
         match &self.properties().strength {
             Unscaled => None,
-            Permille(range) | Millis(range) | Micros(range) | Factor(range) => Some(range.clone()),
+            Permille(range) | Millis(range) | Micros(range) | Factor(range) | Ordinal(range) => Some(range.clone()),
         }
     }
 
@@ -194,7 +195,7 @@ impl FaultKind {
         match self.properties().strength {
             Strength::Millis(_) => Some("ms"),
             Strength::Micros(_) => Some("us"),
-            Strength::Unscaled | Strength::Permille(_) | Strength::Factor(_) => None,
+            Strength::Unscaled | Strength::Permille(_) | Strength::Factor(_) | Strength::Ordinal(_) => None,
         }
     }
 
@@ -232,6 +233,14 @@ impl FaultKind {
     #[doc(hidden)]
     pub fn stops_members(self) -> bool {
         matches!(self.victim(), Victim::Process | Victim::Data(_))
+    }
+
+    /// Returns whether a member's process ends at the disk operation that meets this kind. It then stays down until
+    /// the fault ends.
+    #[doc(hidden)]
+    pub fn is_fatal_on_disk(self) -> bool {
+        use FaultKind::{KillAtFsync, KillAtWrite, SyncError, WriteError};
+        matches!(self, WriteError | SyncError | KillAtWrite | KillAtFsync)
     }
 
     /// Returns whether a fault can end before its time.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Lifetime::{Fixed, Healable, Instant};
 use super::Placing::{All, Member, MemberOrAll};
-use super::Strength::{Factor, Micros, Millis, Permille, Unscaled};
+use super::Strength::{Factor, Micros, Millis, Ordinal, Permille, Unscaled};
 use super::Victim::*;
 use super::variants::{CLOCK_SKEWS, CRASHES, DNS_ERRORS, FULL_DISKS, IO_ERRORS, KEY_CHANGES, MISDIRECTIONS};
 use super::variants::{ONE_WAY_CUTS, POWER_LOSSES, ROTTEN_DATA, ROTTEN_TAILS, SYNC_STALLS, WIPES};
@@ -78,20 +78,20 @@ kinds! {
     LateWakeups = "late-wakeups": Cpu, Member, Fixed, Millis(1..=60_000), &[], Core, "a timer fires late";
     /// The member's disk is `strength` times slower, or each fsync takes `latency_us` longer.
     SlowDisk = "slow-disk":
-        Disk, Member, Fixed, Factor(2..=10_000), &[], Simulated, "a disk operation takes longer";
+        Disk, Member, Fixed, Factor(2..=10_000), &[], Everywhere, "a disk operation takes longer";
     /// No operation on the member's disk completes.
-    DiskStall = "disk-stall": Disk, Member, Fixed, Unscaled, &[], Simulated, "a disk operation waits";
+    DiskStall = "disk-stall": Disk, Member, Fixed, Unscaled, &[], Everywhere, "a disk operation waits";
     /// The next fsync of the member's WAL completes only when the fault ends. Other operations are not affected.
-    SyncStall = "sync-stall": Disk, Member, Fixed, Unscaled, SYNC_STALLS, Simulated, "an fsync waits";
+    SyncStall = "sync-stall": Disk, Member, Fixed, Unscaled, SYNC_STALLS, Everywhere, "an fsync waits";
     /// The member's disk is full, so no file can grow. The WAL is allocated a segment at a time, so in a scenario with
     /// this fault `knobs.wal_segment_bytes` is 1024 by default.
-    NoSpace = "no-space": Disk, Member, Healable, Unscaled, FULL_DISKS, Simulated, "an allocation fails";
+    NoSpace = "no-space": Disk, Member, Healable, Unscaled, FULL_DISKS, Everywhere, "an allocation fails";
     /// The next write to the member's disk fails, and the unsynced data of that file is lost. The member must halt. It
     /// restarts when the fault ends.
-    WriteError = "write-error": Disk, Member, Healable, Unscaled, IO_ERRORS, Simulated, "a write fails";
+    WriteError = "write-error": Disk, Member, Healable, Unscaled, IO_ERRORS, Everywhere, "a write fails";
     /// The next fsync of a file on the member's disk fails, and the data that it covered is lost. The member must halt.
     /// It restarts when the fault ends.
-    SyncError = "sync-error": Disk, Member, Healable, Unscaled, IO_ERRORS, Simulated, "an fsync fails";
+    SyncError = "sync-error": Disk, Member, Healable, Unscaled, IO_ERRORS, Everywhere, "an fsync fails";
     /// The member's host reboots, and the tail of its WAL is corrupted. The member restarts when the fault ends, and
     /// may refuse to start. At most `damaged_members_max` members are affected.
     RotTail = "rot-tail": Data(Damage::LogEnd), Member, Healable, Unscaled, ROTTEN_TAILS, Core, CORRUPTED;
@@ -183,4 +183,9 @@ kinds! {
     /// Ends the member's process, as SIGKILL does. Its connections are reset, and its disk keeps all writes. It
     /// restarts when the fault ends.
     Kill = "kill": Process, Member, Healable, Unscaled, &[], Everywhere, STOPPED;
+    /// Kills the member's process when it begins its write number `strength`, counted from the start of the fault.
+    /// The member restarts when the fault ends.
+    KillAtWrite = "kill-at-write": Disk, Member, Healable, Ordinal(1..=1_000_000), &[], Everywhere, STOPPED;
+    /// Like `kill-at-write`, but it counts the fsyncs of files and directories.
+    KillAtFsync = "kill-at-fsync": Disk, Member, Healable, Ordinal(1..=1_000_000), &[], Everywhere, STOPPED;
 }

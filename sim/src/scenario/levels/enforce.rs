@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::{EXPECT_BOUNDS, Level, SEVERAL_REGIONS, STEP_KNOB_FLAGS, Support};
 use crate::scenario::bounds::Broken;
 use crate::scenario::{
-    Expect, FaultSpec, FaultTarget, Field, Group, KnobSpec, LockSpec, MemberSpec, ProgramSpec, Scenario, Span,
-    UserSpec, WorkloadSpec,
+    DiskSpec, Expect, FaultKind, FaultSpec, FaultTarget, Field, Group, KnobSpec, LockSpec, MemberSpec, ProgramSpec,
+    Scenario, Span, UserSpec, WorkloadSpec,
 };
 
 /// What a level leaves out of a scenario.
@@ -81,6 +81,7 @@ impl Scenario {
         let workload = self.workload.clone().unwrap_or_default();
         let has_bounds = self.program.is_none() && self.expect.upper_bounds() != Expect::default();
         let whole = [
+            ("[real]", "real", self.real.is_some()),
             ("[releases]", "releases", self.releases.is_some()),
             ("[server]", "server", self.server.is_some()),
             ("[program]", "program", self.program.is_some()),
@@ -99,7 +100,12 @@ impl Scenario {
             ("expect.marks", "marks", !self.expect.marks.is_empty()),
         ];
         let mut settings = Vec::from_iter(whole.iter().filter(|it| it.2).map(|it| (it.0.to_string(), it.1)));
-        let defaults = [MemberSpec::default().fields(), UserSpec::default().fields(), LockSpec::default().fields()];
+        let defaults = [
+            MemberSpec::default().fields(),
+            UserSpec::default().fields(),
+            LockSpec::default().fields(),
+            DiskSpec::default().fields(),
+        ];
         let defaults = defaults.concat();
         let is_used = |field: &Field| field.span.is_some_and(|span| span.max > 0) && !defaults.contains(field);
         for (section, fields) in [
@@ -125,6 +131,11 @@ impl Level {
     ///
     /// A fault is also left out if its trigger is, or if its target names only faults that are.
     pub fn left_out(self, scenario: &Scenario) -> LeftOut {
+        self.left_out_without(scenario, |_| false)
+    }
+
+    /// Like [`Level::left_out`], on a machine that `lacks` what some kinds of faults need.
+    pub fn left_out_without(self, scenario: &Scenario, lacks: impl Fn(FaultKind) -> bool) -> LeftOut {
         let mut left_out = LeftOut::default();
         for (setting, field) in scenario.settings() {
             let is_for_steps = !scenario.steps.is_empty() && STEP_KNOB_FLAGS.iter().any(|(knob, ..)| *knob == field);
@@ -135,7 +146,7 @@ impl Level {
         }
         for (index, fault) in scenario.faults.iter().flatten().enumerate() {
             let reason = match fault.waits_for() {
-                _ if !self.supports(fault.kind) => Some(String::new()),
+                _ if !self.supports(fault.kind) || lacks(fault.kind) => Some(String::new()),
                 Some((_, what)) if !self.supports_waiting() => Some(format!(" with {what}")),
                 _ => missing_dependency(fault, &left_out.fault_names),
             };
@@ -216,7 +227,7 @@ impl Scenario {
     /// Removes the entries of `[[faults]]` that have one of these `kinds` or depend on such an entry. Returns their
     /// names, as [`Scenario::for_program`] does.
     #[doc(hidden)]
-    pub fn leave_out_faults(&mut self, kinds: &[crate::scenario::FaultKind]) -> BTreeSet<String> {
+    pub fn leave_out_faults(&mut self, kinds: &[FaultKind]) -> BTreeSet<String> {
         let mut left_out = BTreeSet::new();
         let mut missing = Vec::new();
         let faults = self.faults.get_or_insert_default();

@@ -148,14 +148,19 @@ impl Scenario {
         Some((self.steps[index].line.unwrap_or(1), what))
     }
 
+    /// Returns the line and the kind of the first step whose fault `is_wanted`.
+    #[doc(hidden)]
+    pub fn first_step_with(&self, is_wanted: impl Fn(FaultKind) -> bool) -> Option<(u64, FaultKind)> {
+        self.commands().find_map(|(step, command)| match command {
+            Command::Fault(spec) if is_wanted(spec.kind) => Some((step.line.unwrap_or(1), spec.kind)),
+            _ => None,
+        })
+    }
+
     /// Returns the line of the first step that real processes cannot do, and the reason.
     #[doc(hidden)]
     pub fn step_refused_by_real(&self) -> Option<(u64, String)> {
-        self.commands().find_map(|(step, command)| match command {
-            Command::Fault(spec) if !Level::Real.supports(spec.kind) => {
-                Some((step.line.unwrap_or(1), format!("real processes do not support fault `{}`", spec.kind.name())))
-            }
-            _ => None,
-        })
+        let (line, kind) = self.first_step_with(|kind| !Level::Real.supports(kind))?;
+        Some((line, format!("real processes do not support fault `{}`", kind.name())))
     }
 }

@@ -347,6 +347,9 @@ impl World<'_> {
             self.fire_crash_trigger(machine, &action);
         }
         let host = &mut self.cluster[machine];
+        if host.drive.kills_at(&action) {
+            self.run.after(0, Event::KilledAtDisk { machine, boot: host.process.boot });
+        }
         self.run.observe_io(machine, IoEvent::DiskIssued { op, action: &action, disk: &host.drive.disk });
         let is_fsync = matches!(action, DiskAction::Sync { .. } | DiskAction::SyncDir { .. });
         let (done, takes_ns) = host.drive.issue(machine, action, self.run.now(), &self.run.plan.disk, self.run.prng);

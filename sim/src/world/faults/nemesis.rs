@@ -314,10 +314,19 @@ impl World<'_> {
         }
     }
 
-    /// Keeps a member that has halted over a failed write or fsync down until the strike that caused that has ended.
+    /// Ends the process that has met a `kill-at-write` or `kill-at-fsync`.
+    pub(in crate::world) fn killed_at_disk(&mut self, machine: MachineId, boot: u32) {
+        if self.cluster[machine].is_up() && self.cluster[machine].process.boot == boot {
+            self.run.begin(tag::FAULT_START, Some(machine));
+            self.run.record.say(|| "is killed at a disk operation".into());
+            self.halted_over_disk(machine);
+        }
+    }
+
+    /// Keeps a member that has ended at a write or fsync down until the strike that caused that has ended.
     pub(in crate::world) fn halted_over_disk(&mut self, machine: MachineId) {
         let is_cause = |strike: &&Strike| {
-            matches!(strike.fault.kind, FaultKind::WriteError | FaultKind::SyncError)
+            strike.fault.kind.is_fatal_on_disk()
                 && strike.machine == machine
                 && !self.nemesis.kept_down.contains_key(&strike.number)
         };

@@ -23,6 +23,11 @@ impl Process {
     }
 
     fn issue(&self, action: DiskAction) -> io::Result<DiskReply> {
+        self.on_machine(|machine| {
+            if machine.volume.drive.kills_at(&action) {
+                machine.volume.interrupt = Some((0, Interrupt::Kill));
+            }
+        });
         if !matches!(action, DiskAction::Read { .. }) {
             self.interrupt_if_due();
         }

@@ -59,7 +59,7 @@ impl StrikeTask {
             }
             _ => self.apply(&mut world.lock()),
         }
-        if matches!(fault.kind, FaultKind::WriteError | FaultKind::SyncError) {
+        if fault.kind.is_fatal_on_disk() {
             self.keep_down_once_halted().await;
         }
         self.ended.cancelled().await;
@@ -106,7 +106,7 @@ impl StrikeTask {
         }
     }
 
-    /// Keeps the service manager from restarting a member that halts over this I/O error, until the strike ends.
+    /// Keeps the service manager from restarting a member that ends at this fault of its disk, until the strike ends.
     async fn keep_down_once_halted(&self) {
         let world = self.world();
         let machine = self.strike.machine;

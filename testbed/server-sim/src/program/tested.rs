@@ -107,7 +107,7 @@ pub(crate) fn judge(asked: &Asked<'_>, plan: &Plan, account: &mut Account, repor
 fn cuts_calls(kind: FaultKind) -> bool {
     kind.stops_members()
         || matches!(kind.victim(), Victim::Cpu | Victim::Clients | Victim::Certificate | Victim::Connections)
-        || matches!(kind, FaultKind::WriteError | FaultKind::SyncError)
+        || kind.is_fatal_on_disk()
 }
 
 /// Only calls that reach a member are measured, and a resumed watch counts as a new one. So some faults can hide what a

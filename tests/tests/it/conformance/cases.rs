@@ -52,6 +52,8 @@ pub fn of(kind: FaultKind) -> Vec<Case> {
         NoSpace => vec![case(&["no-space all members"], "rrr")],
         WriteError => vec![case(&["write-error m3"], "wwu"), case(&["write-error m3 as reboot"], "wwu")],
         SyncError => vec![case(&["sync-error m3"], "wwu")],
+        KillAtWrite => vec![case(&["kill-at-write m3 by 5"], "wwu")],
+        KillAtFsync => vec![case(&["kill-at-fsync leader by 5"], "uww")],
         RotTail => vec![case(&["rot-tail m3 as lost-sectors"], "wwu")],
         Rot => vec![case(&["rot m3"], "wwu")],
         // Only data below the durability watermark is moved.

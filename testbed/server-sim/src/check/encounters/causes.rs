@@ -7,8 +7,8 @@ use detcd_core::{NodeStatus, Role};
 use detcd_sim::faults::{Episode, Links};
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
+use detcd_sim::scenario::FaultKind::SyncStall;
 use detcd_sim::scenario::FaultKind::{self, ConnectionStall, DiskStall, LeaderChange, Pause};
-use detcd_sim::scenario::FaultKind::{SyncError, SyncStall, WriteError};
 use detcd_sim::scenario::kinds::Victim;
 use detcd_sim::sorted::{SortedMap, SortedSet};
 
@@ -48,7 +48,8 @@ impl Reach {
             (Victim::Links, _) => Reach::Links,
             (Victim::Disk, DiskStall | SyncStall) => Reach::Stalls,
             (Victim::Cpu, Pause) => Reach::Freezes,
-            (Victim::Process | Victim::Data(_), _) | (Victim::Disk, WriteError | SyncError) => Reach::Stops,
+            (Victim::Process | Victim::Data(_), _) => Reach::Stops,
+            (Victim::Disk, _) if kind.is_fatal_on_disk() => Reach::Stops,
             (Victim::Cpu | Victim::Disk | Victim::Memory | Victim::Keys, _) => Reach::Slows,
             (Victim::Messages | Victim::Names | Victim::Certificate, _) => Reach::Slows,
         }
