@@ -106,11 +106,11 @@ section_real() {
     DETCD_REAL_CLUSTER=long integration real_cluster::
     local real=(target/debug/detcd-sim real --out target/ci/failures) seed
     heading "real: detcd under every fault"
-    "${real[@]}" testbed/real/scenarios/all-faults.toml --server target/debug/detcd --seed 3
+    "${real[@]}" all-faults --server target/debug/detcd --seed 3
     heading "real: etcd's early lease expiry is found"
     # It is a race, which not every run hits.
     for seed in 1 2 3 4 5; do
-        "${real[@]}" testbed/real/scenarios/paused-leader.toml --server target/ci/etcd/etcd --seed $seed \
+        "${real[@]}" paused-leader --server target/ci/etcd/etcd --seed $seed \
             >target/ci/real.log || [ $? -eq 4 ] || break
     done
     grep 'leases violated.*too early' target/ci/real.log
@@ -167,6 +167,28 @@ section_incidents() {
         printf '%s\n' "${files[@]}" |
             xargs -n 1 -P 3 target/debug/detcd-sim real --server $server --seed 1 --out target/ci/failures
     done
+}
+
+# Four of etcd's bugs show on etcd 3.5.1, and none on the current release or on detcd. Neither raises a false alarm.
+section_old_etcd() {
+    needs_etcd
+    programs
+    CGO_ENABLED=0 GOTOOLCHAIN=auto go -C tests/etcd/v3.5.1 build -trimpath -o "$PWD/target/ci/etcd/etcd-3.5.1" \
+        go.etcd.io/etcd/server/v3
+    local real=(target/debug/detcd-sim real --seed 1 --out target/ci/failures) scenario symptom
+    while read -r scenario symptom; do
+        heading "old_etcd: $scenario"
+        if "${real[@]}" "$scenario" --server target/ci/etcd/etcd-3.5.1 >target/ci/old_etcd.log; then return 1; fi
+        grep "$symptom" target/ci/old_etcd.log
+        "${real[@]}" "$scenario" --server target/ci/etcd/etcd --server target/debug/detcd --jobs 2
+    done <<'BUGS'
+compacted-read-in-txn members differ
+crash-after-defrag was applied twice
+future-watch-progress before its start revision
+watch-after-snapshot lies behind it
+BUGS
+    heading "old_etcd: knobs, keys_only and HashKV"
+    "${real[@]}" tests/etcd/v3.5.1/differences.toml --server target/ci/etcd/etcd-3.5.1 --json | grep '"left_out":\[\]'
 }
 
 # The simulator's latencies and outages against those of real members.

@@ -1,5 +1,6 @@
 //! Tests that the reference's tables of what each level supports are those of the simulator.
 
+use detcd_sim::check::dialect::DIFFERENCES;
 use detcd_sim::scenario::FaultKind;
 use detcd_sim::scenario::kinds::{Reach, Victim};
 use detcd_sim::scenario::levels::{
@@ -89,6 +90,12 @@ fn the_table_for_programs_is_that_of_the_code() {
         "### What a program's run supports",
         &merged(kinds.chain(settings)),
     );
+}
+
+#[test]
+fn the_differences_between_releases_are_those_of_the_code() {
+    let rows = DIFFERENCES.iter().map(|(_, (major, minor), what)| format!("| {major}.{minor} | {what} |\n"));
+    doc_tables::check("docs/reference/levels.md", "### Releases of etcd", &rows.collect::<String>());
 }
 
 #[test]

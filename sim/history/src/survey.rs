@@ -41,9 +41,9 @@ pub fn survey(header: &Header, lines: impl Iterator<Item = Line>) -> Survey {
                 checker.retire(violation.checker);
             }
             survey.violations.push(violation);
-        }
-        if survey.is_cut_short {
-            return survey;
+            if survey.is_cut_short {
+                return survey;
+            }
         }
     }
     // The final checks would object to the revisions that the reference watcher has not reached.

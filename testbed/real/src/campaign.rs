@@ -41,7 +41,8 @@ pub fn in_parallel<J: Send, R: Send>(
     };
     std::thread::scope(|scope| {
         let spawn = |sender| std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, || worker(sender));
-        let workers = Vec::from_iter(std::iter::repeat_n(sender, threads).map(|it| spawn(it).expect("a thread starts")));
+        let workers =
+            Vec::from_iter(std::iter::repeat_n(sender, threads).map(|it| spawn(it).expect("a thread starts")));
         for (result, _receipt) in results {
             is_over.fetch_or(!take(result), Relaxed);
         }

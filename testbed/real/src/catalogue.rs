@@ -14,7 +14,24 @@ macro_rules! embedded {
 embedded! {
     "swarm"
     "all-faults"
+    "stalled-leader"
+    "compacted-delete-restart"
+    "compacted-read-in-txn"
+    "crash-after-defrag"
+    "crash-in-compaction"
+    "early-progress"
+    "future-watch-progress"
+    "future-watch-snapshot"
+    "kill-in-catch-up"
+    "kill-single"
+    "negative-lease-id"
     "paused-leader"
+    "remove-leader"
+    "roles-after-snapshot"
+    "stale-read-after-pause"
+    "starved-watch"
+    "watch-after-snapshot"
+    "watch-creation-race"
 }
 
 /// Returns each of these scenarios.

@@ -1,7 +1,7 @@
 //! The clients, which make the calls and watches of the plan, and the reference watcher. All of them use the loop of
 //! [`detcd_history::client`].
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::marker::PhantomData;
 use std::rc::Rc;
 use std::time::Duration;
@@ -380,6 +380,8 @@ pub(crate) struct Route<'a, L> {
     read_time: Option<Duration>,
     /// Decides when a watcher requests progress, if it does.
     progress_draw: Option<u64>,
+    /// Whether the member has refused the latest watcher.
+    is_refused: Cell<bool>,
     /// The planned operation that it works on.
     due: Option<Due>,
     library: PhantomData<L>,
@@ -395,6 +397,7 @@ impl<'a, L> Route<'a, L> {
             watch_ends_at: None,
             read_time: None,
             progress_draw: None,
+            is_refused: false.into(),
             due: None,
             library: PhantomData,
         }
@@ -478,6 +481,7 @@ impl<L: Library> Transport for Route<'_, L> {
             L::receive(&mut stream.responses).await
         });
         let response = response.await;
+        self.is_refused.set(response.as_ref().is_some_and(|it| it.created && it.canceled));
         if !std::mem::replace(&mut stream.has_received, true) {
             stream.requests_progress_at = self.next_progress_request();
         }
@@ -485,7 +489,8 @@ impl<L: Library> Transport for Route<'_, L> {
     }
 
     async fn back_off(&self) {
-        sleep(POLL).await;
+        // Each attempt leaves three closed sockets behind, and a refusal is likely to be repeated.
+        sleep(if self.is_refused.take() { 20 * POLL } else { POLL }).await;
     }
 
     fn new_id(&self) -> u64 {

@@ -50,7 +50,10 @@ fn symptom(detail: &str) -> String {
             _ => {}
         }
     }
-    rest.replace(" :", ":").replace("  ", " ")
+    // A signature would take a hexadecimal ID that begins with a letter for a word.
+    let is_id = |word: &str| word.len() > 4 && word.chars().all(|it| it.is_ascii_hexdigit());
+    Vec::from_iter(rest.replace(" :", ":").split_whitespace().map(|word| if is_id(word) { "0" } else { word }))
+        .join(" ")
 }
 
 /// Returns the violations of the history at `path` and the runner's own, one for each signature. Those that are not

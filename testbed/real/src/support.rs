@@ -56,6 +56,11 @@ pub fn is_unmodelled(flag: &str) -> bool {
     ["-auto-compaction", "-max-txn-ops"].iter().any(|name| flag.contains(name))
 }
 
+/// Returns why this machine has no disk faults, if it has none.
+pub fn disk_obstacle() -> Option<String> {
+    disk::obstacle().map(|why| format!("they need {}: {why}", disk::NEEDS))
+}
+
 fn is_of_disks(kind: FaultKind) -> bool {
     kind.victim() == Victim::Disk && Level::Real.supports(kind)
 }
@@ -82,7 +87,7 @@ impl Setup {
         let wants_disks = settled.disk.is_some() || has_disk_faults;
         let disk_obstacle = match wants_disks {
             true if target.has_host_disk => Some("--host-disk is set".into()),
-            true => disk::obstacle().map(|why| format!("they need {}: {why}", disk::NEEDS)),
+            true => disk_obstacle(),
             false => None,
         };
         let LeftOut { names: mut left_out, templates, .. } =
@@ -111,7 +116,7 @@ impl Setup {
             return Some(format!("{line}: {why}"));
         }
         if let Some(((line, kind), why)) = self.scenario.first_step_with(is_of_disks).zip(self.disk_obstacle.as_ref()) {
-            return Some(format!("{line}: `{}` is a disk fault, and {why}", kind.name()));
+            return Some(format!("{line}: `{}` is a disk fault, and there are none, because {why}", kind.name()));
         }
         let planned = KnobSpec::of(self.plan.nodes[MachineId::at(0)].clone()).fields();
         let mut changed = self.plan.script.configs.iter().flat_map(|config| KnobSpec::of(config.clone()).fields());

@@ -52,7 +52,7 @@ pub fn settle(scenario: &Scenario, seed: u64, program: &Path, has_disks: bool) -
     let weight = |nodes: u64| std::iter::repeat_n(nodes, if matches!(nodes, 1 | 3) { 8 } else { 1 });
     let nodes = draws.one_of(&Vec::from_iter((scenario.nodes.min..=scenario.nodes.max).flat_map(weight)));
     let is_free = scenario.steps.is_empty() && scenario.faults.is_none() && scenario.knobs.is_none();
-    let has_backlog = draws.percent(30) && nodes >= 3 && is_free;
+    let has_backlog = draws.percent(35) && nodes >= 3 && is_free;
     let parts = [
         format!("name = 'drawn'\nnodes = {nodes}\n"),
         if has_backlog { backlog(draws, program, has_disks) } else { faults(draws, nodes, has_disks) },
@@ -125,8 +125,8 @@ fn workload(draws: &mut Draws, has_backlog: bool) -> String {
         }
     }
     let parts = [
-        format!("{load}, keys = {}, timeout_ms = 1000, open_watches_max = 8, ", draws.scale(1, 8)),
-        draws.sometimes(50, |it| format!("watchers = {}, ", it.scale(1, 4))),
+        format!("{load}, keys = {}, timeout_ms = 2000, open_watches_max = 8, ", draws.scale(1, 8)),
+        draws.sometimes(70, |it| format!("watchers = {}, ", it.scale(2, 16))),
         draws.sometimes(20, |it| format!("watch_read_ms = {}, ", it.scale(10, 320))),
         draws.sometimes(25, |_| "plain_requests = true, ".into()),
     ];

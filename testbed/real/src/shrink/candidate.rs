@@ -58,7 +58,8 @@ impl Candidate {
         let rate = self.settings.get("workload").and_then(|load| load.get("ops_per_second"));
         let load = if rate == Some(&Value::Integer(0)) { "" } else { " beside a workload" };
         let faults = if self.settings.contains_key("faults") { " and drawn faults" } else { "" };
-        format!("{} steps{load}{faults}", self.steps.len())
+        let plural = if self.steps.len() == 1 { "" } else { "s" };
+        format!("{} step{plural}{load}{faults}", self.steps.len())
     }
 
     pub fn with_steps(&self, change: impl FnOnce(&mut Vec<Step>)) -> Candidate {

@@ -209,6 +209,10 @@ impl Search<'_> {
     /// Makes each pass once. Returns whether that has changed anything.
     fn reduce(&mut self) -> Result<bool, UsageError> {
         let before = self.best.clone();
+        // The cause is mostly in the last steps, and short runs are cheap.
+        let count = self.best.steps.len();
+        let endings = [8, 32, 128].into_iter().filter(|kept| 2 * kept < count);
+        self.take_first(endings.map(|kept| self.best.without_steps(0..count - kept)).collect())?;
         self.take_first(vec![self.best.with_one_member()])?;
         self.fewer_steps()?;
         let mut next = 0;
@@ -228,7 +232,7 @@ impl Search<'_> {
     /// Delta debugging, from the last step to the first.
     fn fewer_steps(&mut self) -> Result<(), UsageError> {
         let mut length = self.best.steps.len() / 2;
-        while length > 0 {
+        while length > 0 && !self.is_over() {
             let mut end = self.best.steps.len();
             loop {
                 let chunks = Vec::from_iter((1..=end).rev().step_by(length).map(|end| end.saturating_sub(length)..end));

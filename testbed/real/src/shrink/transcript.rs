@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use detcd_core::api::{Request, Response};
-use detcd_core::proto::etcdserverpb::TxnRequest;
+use detcd_core::proto::etcdserverpb::{CompactionRequest, TxnRequest};
 use detcd_core::types::Revision;
 use detcd_core::{Note, Role};
 use detcd_sim::check::{has_effect, header_revision};
-use detcd_sim::history::{HistoryEvent, MS, Nanos, Outcome, PROBES};
+use detcd_sim::history::{HistoryEvent, MS, Nanos, OpId, Outcome, PROBES};
 use detcd_sim::machine::MachineId;
 use detcd_sim::plan::Plan;
 use detcd_sim::scenario::{FaultKind, FaultTarget, Group, Phases, Span, Speller, Step, WorkloadSpec, spell_duration};
@@ -32,7 +32,7 @@ pub(super) fn candidates(saved: &Saved, violation: &Violation, lines: &[TraceLin
     let end = violation.at_ns + AFTERMATH_NS;
     let lines = &lines[..lines.partition_point(|line| line.at <= end)];
     let actions = Vec::from_iter(saved.actions.iter().filter(|action| action.at_ns <= end));
-    let requests = requests(lines, &violation.ids);
+    let requests = requests(lines, &violation.ids, plan.workload.timeout_ns / 2);
     let first = Vec::from_iter(
         first_leader(lines).filter(|_| plan.founders > 1).map(|leader| (0, until(format!("move-leader {leader}")))),
     );
@@ -46,7 +46,7 @@ pub(super) fn candidates(saved: &Saved, violation: &Violation, lines: &[TraceLin
     let timeout_ms = Span::fixed(plan.workload.timeout_ns / MS);
     quiet.workload = Some(WorkloadSpec { ops_per_second: Span::fixed(0), timeout_ms, ..WorkloadSpec::default() });
     let mut loaded = Scenario { faults: None, ..base.clone() };
-    loaded.phases.ends_with_steps = Some(true);
+    loaded.phases.ends_with_steps = loaded.users.is_none().then_some(true);
     loaded.workload.get_or_insert_default();
     let last_at = end.min(plan.heal_at.saturating_sub(AFTERMATH_NS));
     let mut timed_faults = at_their_times(&actions, lines);
@@ -56,7 +56,6 @@ pub(super) fn candidates(saved: &Saved, violation: &Violation, lines: &[TraceLin
         steps.sort_by_key(|(at, _)| *at);
         for (at, step) in &mut steps {
             step.at_us = zero.map(|zero| at.saturating_sub(zero) / MS * 1_000);
-            step.background |= zero.is_some() && step.via.is_some();
         }
         let mut candidate = Candidate::of(&Scenario { steps: Vec::new(), ..scenario.clone() });
         candidate.steps = steps.into_iter().map(|(_, step)| step).collect();
@@ -81,44 +80,55 @@ fn until(condition: String) -> Step {
 }
 
 fn via(machine: Option<MachineId>) -> Option<FaultTarget> {
-    Some(FaultTarget::one_of(machine.map_or(Group::Any, Group::Machine)))
+    machine.map(|machine| FaultTarget::one_of(Group::Machine(machine)))
 }
 
 fn first_leader(lines: &[TraceLine]) -> Option<MachineId> {
     lines.iter().find(|line| matches!(line.facts.notes[..], [Note::Role { role: Role::Leader, .. }]))?.machine
 }
 
-/// Returns the requests that may have changed anything, and the operations and watchers with these `ids`.
-fn requests(lines: &[TraceLine], ids: &[u64]) -> Vec<Timed> {
-    let mut speller = Speller::default();
-    let mut outcomes = BTreeMap::new();
+/// The end of an operation: its time, the member that has answered, and the outcome.
+type End<'a> = (Nanos, Option<MachineId>, &'a Outcome);
+
+/// Returns the requests that may have changed anything, and the operations and watchers with these `ids`. A request
+/// that took longer than `slow_ns` runs in the background.
+fn requests(lines: &[TraceLine], ids: &[u64], slow_ns: Nanos) -> Vec<Timed> {
+    let mut ends: BTreeMap<OpId, End<'_>> = BTreeMap::new();
     let mut members_of_watchers = BTreeMap::new();
+    // A write takes the time of its revision, so that writes keep their order.
+    let mut revisions = BTreeMap::new();
     for line in lines {
         match &line.facts.history[..] {
-            [HistoryEvent::Return { op, outcome }] => _ = outcomes.insert(*op, (line.at, line.machine, outcome)),
+            [HistoryEvent::Revision { revision, .. }] => _ = revisions.insert(*revision, line.at),
+            [HistoryEvent::Return { op, outcome }] => _ = ends.insert(*op, (line.at, line.machine, outcome)),
             [HistoryEvent::WatchReceive { watcher, .. }] => {
-                _ = members_of_watchers.entry(*watcher).or_insert(line.machine)
+                members_of_watchers.entry(*watcher).or_insert(line.machine);
             }
             _ => {}
         }
     }
+    let mut speller = Speller::default();
     let mut steps: Vec<Timed> = Vec::new();
     for line in lines {
         match &line.facts.history[..] {
-            [HistoryEvent::Invoke { op, request, .. }]
-                if ids.contains(&op.0) || may_change(request) && !PROBES.contains(&op.0) =>
-            {
-                let (returned_at, machine, outcome) = outcomes.get(op).copied().unwrap_or((0, None, &Outcome::Unknown));
+            [HistoryEvent::Invoke { op, request, .. }] => {
+                let (ended_at, machine, outcome) =
+                    ends.get(op).copied().unwrap_or((Nanos::MAX, None, &Outcome::Unknown));
                 let response = if let Outcome::Ok(response) = outcome { Some(response) } else { None };
+                let action = match ids.contains(&op.0) {
+                    true => speller.request(request),
+                    false if PROBES.contains(&op.0) || !may_have_changed(request, outcome) => None,
+                    false => speller.request(&repeatable(request, response)),
+                };
+                let Some(action) = action else { continue };
                 let written = response.filter(|it| has_effect(it)).and_then(header_revision);
-                let request = if ids.contains(&op.0) { request.clone() } else { taken_branch(request, response) };
-                let Some(action) = speller.request(&request) else { continue };
+                // A later step cannot use the name of one that has failed.
+                let may_fail = ["--lease", "--ignore-", "--rev"].iter().any(|flag| action.contains(flag));
                 let mut step = Step::doing(action);
                 step.via = via(machine);
-                step.background = *outcome == Outcome::Unknown;
-                step.name = written.map(|revision| format!("r{revision}"));
-                // Responses come in the order of their revisions more often than requests do.
-                steps.push((if written.is_some() { returned_at } else { line.at }, step));
+                step.background = ended_at - line.at > slow_ns && written.is_none();
+                step.name = if may_fail { None } else { written.map(|revision| format!("r{revision}")) };
+                steps.push((written.and_then(|it| revisions.get(&it).copied()).unwrap_or(line.at), step));
             }
             [HistoryEvent::WatchOpen { watcher, request, .. }] if ids.contains(&watcher.0) => {
                 let mut step = Step::doing(Speller::watch(request));
@@ -134,16 +144,30 @@ fn requests(lines: &[TraceLine], ids: &[u64]) -> Vec<Timed> {
     steps
 }
 
-fn may_change(request: &Request) -> bool {
-    use Request::{HashKv, LeaseLeases, LeaseTimeToLive, MemberList, Range, Status};
-    !matches!(request, Range(_) | HashKv(_) | LeaseLeases(_) | LeaseTimeToLive(_) | MemberList(_) | Status(_))
+fn may_have_changed(request: &Request, outcome: &Outcome) -> bool {
+    use Request::{Compact, Defragment, DeleteRange, LeaseGrant, LeaseKeepAlive, LeaseRevoke, Put, Txn};
+    match (request, outcome) {
+        (Put(_) | DeleteRange(_) | Txn(_), Outcome::Ok(response)) => has_effect(response),
+        // Members may disagree on whether a transaction fails.
+        (Txn(_), _) => true,
+        (_, Outcome::Failed(_)) => false,
+        (Put(_) | DeleteRange(_) | Compact(_) | Defragment(_), _) => true,
+        (LeaseGrant(_) | LeaseKeepAlive(_) | LeaseRevoke(_), _) => true,
+        _ => false,
+    }
 }
 
-/// Returns a transaction without its compares, which would take another branch once steps are removed.
-fn taken_branch(request: &Request, response: Option<&Response>) -> Request {
-    let (Request::Txn(txn), Some(Response::Txn(done))) = (request, response) else { return request.clone() };
-    let success = if done.succeeded { txn.success.clone() } else { txn.failure.clone() };
-    Request::Txn(TxnRequest { success, ..TxnRequest::default() })
+/// Returns a request that has the effect of `response` also among fewer and faster steps. A transaction loses its
+/// compares, and a compaction is awaited.
+fn repeatable(request: &Request, response: Option<&Response>) -> Request {
+    match (request, response) {
+        (Request::Txn(txn), Some(Response::Txn(done))) => {
+            let success = if done.succeeded { txn.success.clone() } else { txn.failure.clone() };
+            Request::Txn(TxnRequest { success, ..TxnRequest::default() })
+        }
+        (Request::Compact(it), Some(_)) => Request::Compact(CompactionRequest { physical: true, ..*it }),
+        _ => request.clone(),
+    }
 }
 
 /// Replaces each revision that an earlier step has written by that step's name. Another run has other numbers.
@@ -154,9 +178,14 @@ fn name_revisions(steps: &mut [Timed]) {
         let mut before = "";
         let mut words = Vec::new();
         for word in text.split_inclusive([' ', '=']) {
-            let is_named = ["--rev=", "compact "].contains(&before)
-                && word.trim_end().parse().is_ok_and(|revision| written.contains(&revision));
-            words.push(if is_named { format!("$r{word}") } else { word.into() });
+            let number = word.trim_end();
+            let is_revision = ["--rev=", "compact "].contains(&before);
+            // A revision that no step has written, such as the end of a lease, stands for the one before it.
+            let named = number.parse().ok().and_then(|wanted| {
+                let is_past = is_revision && written.iter().any(|revision| *revision >= wanted);
+                if is_past { written.iter().filter(|revision| **revision <= wanted).max() } else { None }
+            });
+            words.push(named.map_or(word.into(), |revision| word.replace(number, &format!("$r{revision}"))));
             before = word;
         }
         step.action = Some(words.concat());

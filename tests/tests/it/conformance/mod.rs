@@ -8,12 +8,14 @@ use std::process::Command;
 
 use detcd_core::testing::sized;
 use detcd_sim::scenario::FaultKind;
+use detcd_sim::scenario::kinds::Victim;
 use detcd_sim::scenario::levels::Level;
 use detcd_tests::{etcd, launch};
 use serde_json::Value;
 use tempfile::tempdir;
 
 use self::cases::Case;
+use crate::real_cluster::disks::lacks_fuse;
 
 /// Returns the scenario of a case. After its faults, it asks each member for a write and for a serializable read.
 fn scenario(case: &Case, rest: &str) -> String {
@@ -78,7 +80,9 @@ fn check_all(level: Level, check: impl Fn(FaultKind, &Case) -> Option<String> + 
         return;
     }
     let is_thorough = level == Level::Core || sized(0, 1) == 1;
-    let kinds = FaultKind::ALL.iter().copied().filter(|kind| level.supports(*kind));
+    let has_disks = level != Level::Real || !lacks_fuse();
+    let is_possible = |kind: &FaultKind| level.supports(*kind) && (has_disks || kind.victim() != Victim::Disk);
+    let kinds = FaultKind::ALL.iter().copied().filter(is_possible);
     let mut errors = Vec::new();
     for kind in kinds.filter(|kind| is_thorough || [FaultKind::Crash, FaultKind::Kill].contains(kind)) {
         let cases = cases::of(kind);

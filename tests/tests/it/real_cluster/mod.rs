@@ -5,6 +5,8 @@
 //! runs for at least a minute, 10 kills and 50,000 acknowledged writes. `DETCD_REAL_CLUSTER_HISTORY=FILE` saves the
 //! history for `detcd-sim check`.
 
+pub mod disks;
+mod findings;
 mod mutations;
 mod recorded;
 mod scenarios;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tempfile::tempdir;
 
 /// Returns the command for a scenario with the sections `rest`. All its files are in `directory`.
-fn real(directory: &Path, server: &Path, rest: &str) -> Command {
+pub fn real(directory: &Path, server: &Path, rest: &str) -> Command {
     let common = "name = 't'\nwhy = ''\nknobs = { heartbeat_interval_ms = 50, election_timeout_ms = 500 }";
     fs::write(directory.join("t.toml"), format!("{common}\n{rest}")).expect("written");
     let mut command = Command::new(launch::programs(&["detcd-sim", "detcd-real"]).join("detcd-sim"));
@@ -21,14 +21,14 @@ fn real(directory: &Path, server: &Path, rest: &str) -> Command {
     command
 }
 
-fn result(command: &mut Command, status: i32) -> Value {
+pub fn result(command: &mut Command, status: i32) -> Value {
     let output = command.output().expect("it starts");
     assert_eq!(output.status.code(), Some(status), "{output:?}");
     serde_json::from_slice(&output.stdout).expect("one line of JSON")
 }
 
 /// Returns a server that runs the shell command `first` at each start, and then becomes detcd.
-fn wrapped(directory: &Path, first: &str) -> PathBuf {
+pub fn wrapped(directory: &Path, first: &str) -> PathBuf {
     let path = directory.join("server");
     fs::write(&path, format!("#!/bin/sh\n{first}\nexec '{}' \"$@\"\n", launch::detcd().display())).expect("written");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("it is ours");
@@ -135,7 +135,7 @@ fn a_run_without_any_of_its_faults_is_inconclusive() {
     }
     let (directory, calm) = (tempdir().expect("a directory"), "nodes = 1\nphases = { warmup_ms = 0, faults_ms = 500 }");
     let scenario = format!("{calm}\nfaults = {{ kind = 'sync-stall', at_ms = 0, duration_ms = 100 }}");
-    let run = result(&mut real(directory.path(), &launch::detcd(), &scenario), 4);
+    let run = result(real(directory.path(), &launch::detcd(), &scenario).arg("--host-disk"), 4);
     assert!(run["verdict"] == "not-judged" && run["detail"].to_string().contains("inconclusive"), "{run}");
     result(&mut real(directory.path(), &launch::detcd(), calm), 0);
     result(&mut real(directory.path(), &launch::detcd(), &format!("{calm}\nexpect.ops = 1_000_000")), 4);
@@ -156,7 +156,7 @@ fn faults_are_injected_or_named_and_a_bound_fails_the_run() {
             { kind = 'crash', after = 'stall ends', duration_ms = 1 },
         ]";
     let directory = tempdir().expect("a directory");
-    let run = result(&mut real(directory.path(), &launch::detcd(), scenario), 2);
+    let run = result(real(directory.path(), &launch::detcd(), scenario).arg("--host-disk"), 2);
     assert_eq!((&run["checker"], &run["deaths"]), (&json!("expect"), &json!(1)), "{run}");
     assert_eq!(run["faults"], json!({"pause": 1, "client-cut": 1, "restart": 1}));
     assert_eq!(

@@ -1,0 +1,106 @@
+//! Tests how `detcd-sim real` reports, sets aside and shrinks the violations of a faulty server.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use detcd_tests::{etcd, launch};
+use serde_json::{Value, json};
+use tempfile::tempdir;
+
+use super::scenarios::{real, result, wrapped};
+
+/// A start of the server that loses all its data.
+const FORGETS: &str = "[ -d \"$4\" ] && rm -r \"$4\"";
+const RESTARTED: &str = "nodes = 1\nphases = { warmup = 0, faults = '1s', converge_within = '2s' }
+    workload = { ops_per_second = 20, mix = { put = 1, others = 0 } }
+    faults = [{ kind = 'kill', at = '600ms', duration = '50ms' }]";
+
+fn sim(directory: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new(launch::programs(&["detcd-sim", "detcd-real"]).join("detcd-sim"));
+    command.arg("real").args(arguments).current_dir(directory).env("TMPDIR", directory);
+    command
+}
+
+#[test]
+fn a_campaign_groups_its_violations_and_sets_known_ones_aside() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
+    let directory = tempdir().expect("a directory");
+    let server = wrapped(directory.path(), "[ -d \"$4\" ] && echo 'last but one' && echo 'fatal: no 7' && exit 9");
+    let run = result(&mut real(directory.path(), &server, RESTARTED), 3);
+    assert_eq!(run["last_log_lines"], json!(["last but one", "fatal: no 7"]));
+    let report = fs::read_to_string(directory.path().join(run["report"].as_str().expect("a path"))).expect("kept");
+    assert!(report.contains(r#"["Observed","m1 exited"#) && report.contains("last but one"));
+
+    let campaign = |known: &str| {
+        fs::write(directory.path().join("known.toml"), known).expect("written");
+        let arguments = ["t.toml", "--server=./server", "--seeds=3", "--jobs=3", "--out=.", "--known=known.toml"];
+        let output = sim(directory.path(), &arguments).output().expect("it starts");
+        (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
+    };
+    let signature = run["violations"][0]["signature"].as_str().expect("a text");
+    let (status, text) = campaign("other = 'watches'");
+    assert!(status == Some(3) && text.contains(&format!(" 3  {signature}\n")) && text.contains("| last but"), "{text}");
+    let (status, text) = campaign(&format!("'bug 7' = '{signature}'"));
+    assert!(status == Some(0) && text.contains(" 3  known: bug 7\n") && text.contains("0 of 3 runs passed"), "{text}");
+}
+
+#[test]
+fn a_failure_shrinks_to_steps_that_fail_again() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
+    let directory = tempdir().expect("a directory");
+    // It exits at any restart, so only the kill matters.
+    let server = wrapped(directory.path(), "[ -d \"$4\" ] && exit 9");
+    result(&mut real(directory.path(), &server, RESTARTED), 3);
+    let shrunk = result(&mut sim(directory.path(), &["--shrink=t-1", "--server=./server", "--jobs=3", "--json"]), 0);
+    assert_eq!([&shrunk["steps"], &shrunk["failures"], &shrunk["runs"]], [1, 10, 10], "{shrunk}");
+    let again = result(&mut sim(directory.path(), &["t-1/shrunk.toml", "--server=./server", "--out=.", "--json"]), 3);
+    assert_eq!((&again["violations"][0]["signature"], &again["ops"]), (&shrunk["signature"], &json!(0)));
+}
+
+#[test]
+fn a_member_that_forgets_its_revisions_breaks_several_rules_in_one_run() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
+    let directory = tempdir().expect("a directory");
+    let server = wrapped(directory.path(), FORGETS);
+    let scenario = "nodes = 1\nphases = { warmup = 0, converge_within = '2s' }\nworkload.ops_per_second = 0
+        steps = ['put a 1', 'put a 2', 'get a', 'sleep 200ms', 'restart m1', { until = 'get a' }, 'put a 3']";
+    let run = result(&mut real(directory.path(), &server, scenario), 1);
+    let checkers = Vec::from_iter(run["violations"].as_array().expect("a list").iter().map(|it| &it["checker"]));
+    assert_eq!(checkers, ["serializability", "lives", "serializability"], "{run}");
+}
+
+#[test]
+fn clients_log_in_defragment_and_request_progress_on_any_server() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
+    let scenario = "nodes = 1\nphases = { warmup = 0, faults = '3s' }\nreal.flags = ['--no-such-flag=1']
+        users = { users = 1, roles = 1, edits_per_minute = 600, guests_permille = 800 }
+        workload = { ops_per_second = 60, mix = { put = 4, watch = 2, admin = 1, hash = 1, others = 0 } }";
+    for server in [launch::detcd()].into_iter().chain(etcd::peer("users on etcd")) {
+        let directory = tempdir().expect("a directory");
+        // etcd 3.7.4 has a race in the creation of watchers.
+        fs::write(directory.path().join("known.toml"), "race = 'lies behind it'").expect("written");
+        let mut command = real(directory.path(), &server, scenario);
+        command.args((server != launch::detcd()).then_some("--known=known.toml"));
+        let run = result(command.arg("--keep"), 0);
+        assert_eq!(run["left_out"], json!(["--no-such-flag"]));
+        let history =
+            fs::read_to_string(directory.path().join(run["history"].as_str().expect("a path"))).expect("kept");
+        let lines = Vec::from_iter(history.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")));
+        assert!(
+            lines[0]["server_version"].as_str().is_some_and(|it| it.starts_with("3.")) && lines[0]["users"] == true
+        );
+        assert!(lines.iter().any(|line| line["refused"] == "etcdserver: permission denied"));
+        assert!(lines.iter().any(|line| line["response"]["defragment"].is_object()));
+        let is_progress = |response: &Value| response["watch_id"] == -1 && response["created"].is_null();
+        assert!(lines.iter().any(|line| is_progress(&line["response"])));
+    }
+}
