@@ -94,7 +94,10 @@ fn the_table_for_programs_is_that_of_the_code() {
 
 #[test]
 fn the_differences_between_releases_are_those_of_the_code() {
-    let rows = DIFFERENCES.iter().map(|(_, (major, minor), what)| format!("| {major}.{minor} | {what} |\n"));
+    let rows = DIFFERENCES.iter().map(|(_, end, what)| match end {
+        Some([major, minor, patch]) => format!("| Before {major}.{minor}.{patch} | {what} |\n"),
+        None => format!("| All | {what} |\n"),
+    });
     doc_tables::check("docs/reference/levels.md", "### Releases of etcd", &rows.collect::<String>());
 }
 

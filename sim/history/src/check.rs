@@ -10,6 +10,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use detcd_core::api::Response;
+use detcd_sim::check::dialect::{Dialect, Difference};
 use detcd_sim::check::{Finding, Violation};
 use detcd_sim::history::{HistoryEvent, Outcome};
 use serde::Serialize;
@@ -63,6 +64,8 @@ pub struct CheckReport {
     #[serde(skip)]
     has_faults: bool,
     #[serde(skip)]
+    dialect: Dialect,
+    #[serde(skip)]
     refused: u64,
     /// The violation, formatted for display.
     #[serde(skip)]
@@ -88,6 +91,9 @@ impl CheckReport {
                     Range(_) | Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_) | LeaseRevoke(_) => {}
                     MemberList(_) | Status(_) => self.skip("answers about members"),
                     _ if self.by_key.is_some() => self.skip("answers about leases and maintenance"),
+                    Response::LeaseTimeToLive(_) if self.dialect.has(Difference::LeaseKeysHaveNoRevision) => {
+                        self.skip("answers about a lease's TTL, for their keys");
+                    }
                     _ => {}
                 }
             }
@@ -178,6 +184,7 @@ fn check_in_one_pass(mut reader: Reader<impl BufRead>) -> Result<CheckReport, Ba
     let (mut checker, mut gaps, mut checked) =
         (StreamingChecker::new(reader.header()), Gaps::default(), CheckReport::default());
     checked.has_faults = reader.header().has_faults;
+    checked.dialect = reader.header().dialect();
     while let Some(line) = reader.next() {
         let (line, mut created) = (line?, None);
         checked.lines = reader.lines();

@@ -1,7 +1,6 @@
 //! Checks a complete recorded history in one pass, with those of the simulator's checkers that only observe clients.
 
 use detcd_core::types::NodeId;
-use detcd_sim::check::dialect::Dialect;
 use detcd_sim::check::{self, CheckConfig, Checker, Violation};
 use detcd_sim::history::Nanos;
 use detcd_sim::members::Members;
@@ -27,7 +26,7 @@ impl StreamingChecker {
         config.txn_ops_max = header.txn_ops_max;
         config.clock_skew_ppm_max = header.clock_skew_ppm_max;
         config.clock_steps = header.clock_steps;
-        config.dialect = header.server_version.as_deref().map(Dialect::of).unwrap_or_default();
+        config.dialect = header.dialect();
         // The members' quotas, disk space, memory and auto-compaction are unknown, so assume that any may apply.
         (config.has_quota, config.has_full_disks, config.has_low_memory) = (true, true, true);
         config.auto_compactions = None;

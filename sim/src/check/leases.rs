@@ -92,8 +92,8 @@ struct LeaseIncarnation {
     remaining_s: i64,
     /// When its current checkpoint was applied, and the remaining seconds in it.
     checkpoint: Option<(Nanos, i64)>,
-    /// Whether a revocation of it was acknowledged.
-    revoked: bool,
+    /// When a revocation that may have ended it was last acknowledged.
+    revoked_at: Option<Nanos>,
     /// Revocations that may still happen: open ones, and those of unknown outcome.
     revocations: SortedSet<OpId>,
     gone: Option<Gone>,
@@ -106,7 +106,7 @@ impl LeaseIncarnation {
     }
 
     fn excused(&self) -> bool {
-        self.revoked || !self.revocations.is_empty()
+        self.revoked_at.is_some() || !self.revocations.is_empty()
     }
 }
 
@@ -245,7 +245,7 @@ impl Leases {
             (Request::LeaseRevoke(revoke), Outcome::Ok(_)) => {
                 let incarnation = self.incarnations.entry(revoke.id).or_default();
                 incarnation.revocations.remove(&op);
-                incarnation.revoked = true;
+                incarnation.revoked_at = Some(at);
                 Ok(())
             }
             (Request::LeaseRevoke(revoke), Outcome::Failed(status)) => {
@@ -282,7 +282,9 @@ impl Leases {
             (_, Some(gone)) if gone.at < from => *before = before.next(),
             (Some(_), None) => {
                 // The ID was granted again, so its former lease has ended.
-                let next = before.next();
+                let mut next = before.next();
+                // If that one may have expired, a revocation during this grant may have ended the new one instead.
+                next.revoked_at = before.revoked_at.filter(|revoked_at| *revoked_at >= from && at >= before.earliest);
                 self.check_reported_gone(op, lease, from, at, "granted it anew")?;
                 self.incarnations.insert(lease, next);
             }
@@ -670,6 +672,23 @@ mod tests {
         // A clock that is a tenth too fast measures 10 s in 9.09.
         assert!(checked(9_090, 100_000).is_err());
         assert_eq!(checked(9_091, 100_000), Ok(()));
+    }
+
+    #[test]
+    fn a_revocation_may_end_a_lease_that_is_granted_again_meanwhile_only_if_the_first_may_have_expired() {
+        let checked = |ms: u64, overlaps: bool| {
+            let revoked = answered(2, Response::LeaseRevoke(pb::LeaseRevokeResponse { header: header(1, 1) }));
+            let mut run = script(0);
+            alive(&mut run);
+            run.at_ms(ms).history(&revoke(2));
+            match overlaps {
+                true => run.history(&grant(3)).at_ms(ms + 1).history(&revoked),
+                false => run.history(&revoked).at_ms(ms + 1).history(&grant(3)),
+            };
+            run.history(&granted(3)).at_ms(ms + 2).history(&keep(4)).history(&kept(4, 0));
+            run.verdict().is_ok()
+        };
+        assert_eq!([checked(10_000, true), checked(10_000, false), checked(9_000, true)], [true, false, false]);
     }
 
     #[test]

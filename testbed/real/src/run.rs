@@ -129,7 +129,7 @@ async fn start(setup: &Setup, directory: &Path, is_relayed: bool) -> Result<Rc<W
     let ready = timeout(START_TIMEOUT, async {
         let ids = wait_until_ready(&mut servers, &direct).await?;
         let version = match direct.connect(0).await?.call(Request::Status(Default::default())).await? {
-            Response::Status(status) => status.version,
+            Response::Status(status) => status.detcd.map_or(status.version, |it| format!("detcd {}", it.version)),
             _ => unreachable!("a response is that of its request"),
         };
         if let Some(users) = &setup.plan.users {

@@ -7,13 +7,27 @@ use std::path::Path;
 
 use detcd_sim::Scenario;
 use detcd_sim::prng::{below, nth, permille};
-use detcd_sim::scenario::{FaultKind, Mix, Span};
+use detcd_sim::scenario::{FaultKind, Span};
 
 use crate::flags;
 
 /// How many entries a release without `--snapshot-catchup-entries` keeps for its followers.
 const FIXED_CATCHUP_ENTRIES: u64 = 5_000;
 const CHECKPOINT_ENTRIES_MAX: u64 = 256;
+
+/// The features of a workload besides puts: in what percentage of the runs each occurs, and its kinds of requests.
+const REQUESTS: [(u64, &[&str]); 10] = [
+    (70, &["watch"]),
+    (60, &["compact"]),
+    (60, &["delete", "delete_range"]),
+    (60, &["get", "range"]),
+    (30, &["history", "serializable", "read_txn"]),
+    (30, &["compare_and_swap"]),
+    (30, &["multi_txn", "nested_txn"]),
+    (30, &["lease", "lease_reuse"]),
+    (30, &["admin"]),
+    (30, &["hash"]),
+];
 
 /// The random numbers of one seed.
 struct Draws(u64);
@@ -107,7 +121,10 @@ fn disk(draws: &mut Draws) -> String {
 }
 
 fn workload(draws: &mut Draws, has_backlog: bool) -> String {
-    let load = match draws.one_of(if has_backlog { &[1] } else { &[0, 0, 0, 1, 1, 1, 2, 2, 3] }) {
+    let regime = draws.one_of(if has_backlog { &[1] } else { &[0, 0, 0, 1, 1, 1, 2, 2, 3] });
+    // The history has each event once for each watcher.
+    let watchers_max = if regime >= 2 { 2 } else { 8 };
+    let load = match regime {
         // Each operation is the latest for a while.
         0 => format!("clients = {}, ops_per_second = {}", draws.scale(1, 4), draws.scale(8, 32)),
         1 => format!("clients = {}, ops_per_second = {}", draws.scale(4, 16), draws.scale(32, 128)),
@@ -117,20 +134,18 @@ fn workload(draws: &mut Draws, has_backlog: bool) -> String {
         _ => format!("clients = 4, ops_per_second = 16, value_bytes = {}", draws.scale(16 << 10, 128 << 10)),
     };
     let mut mix = String::new();
-    for field in Mix::default().fields().iter().filter(|field| !["others", "alarm", "extreme"].contains(&field.name)) {
-        if field.name == "put" {
-            mix += "put = 16, ";
-        } else if draws.percent(if field.name == "watch" { 70 } else { 40 }) {
-            mix += &format!("{} = {}, ", field.name, draws.scale(1, 16));
+    for (share, kinds) in REQUESTS {
+        if draws.percent(share) {
+            mix.extend(kinds.iter().map(|kind| format!("{kind} = {}, ", draws.scale(1, 16))));
         }
     }
     let parts = [
-        format!("{load}, keys = {}, timeout_ms = 2000, open_watches_max = 8, ", draws.scale(1, 8)),
-        draws.sometimes(70, |it| format!("watchers = {}, ", it.scale(2, 16))),
+        format!("{load}, keys = {}, timeout_ms = 2000, open_watches_max = {watchers_max}, ", draws.scale(1, 8)),
+        draws.sometimes(70, |it| format!("watchers = {}, ", it.scale(watchers_max / 2, watchers_max))),
         draws.sometimes(20, |it| format!("watch_read_ms = {}, ", it.scale(10, 320))),
         draws.sometimes(25, |_| "plain_requests = true, ".into()),
     ];
-    format!("workload = {{ {}mix = {{ {mix}others = 0 }} }}\n", parts.concat())
+    format!("workload = {{ {}mix = {{ put = 12, {mix}others = 0 }} }}\n", parts.concat())
 }
 
 /// Draws up to three kinds of faults. Each family has the same odds, however many kinds it has.

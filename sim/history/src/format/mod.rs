@@ -19,6 +19,7 @@ use std::io::{self, Write};
 
 use detcd_core::api::{Request, Response};
 use detcd_sim::check::Witness;
+use detcd_sim::check::dialect::Dialect;
 use detcd_sim::history::{HistoryEvent, Nanos};
 use detcd_sim::scenario::FaultKind;
 
@@ -50,11 +51,15 @@ pub struct Header {
     pub has_users: bool,
     /// Whether the recorder controlled the members, so that the history has all faults, crashes and restarts.
     pub has_faults: bool,
-    /// The members' version, as `Status` has it. The checkers follow that release where releases differ on purpose.
+    /// The members' version of etcd, such as `3.5.17`, or the name of another server. The checkers follow it.
     pub server_version: Option<String>,
 }
 
 impl Header {
+    pub(crate) fn dialect(&self) -> Dialect {
+        self.server_version.as_deref().map(Dialect::of).unwrap_or_default()
+    }
+
     /// Returns the header for a real cluster with these members, etcd's default limits, and clock drift of at most
     /// 0.1%.
     pub fn of_real_cluster(members: Vec<u64>) -> Header {

@@ -5,6 +5,7 @@ use detcd_core::proto::etcdserverpb::LeaseTimeToLiveResponse;
 use detcd_core::types::Revision;
 
 use super::Serializability;
+use crate::check::dialect::Difference;
 use crate::check::model::show;
 use crate::check::{Excuse, Finding, Source};
 use crate::sorted::SortedSet;
@@ -33,6 +34,9 @@ impl Serializability {
     ) -> Result<(), Finding> {
         if header < self.store.floor() {
             self.excuses.count(Excuse::StateForgotten);
+            return Ok(());
+        }
+        if asked && self.store.dialect.has(Difference::LeaseKeysHaveNoRevision) {
             return Ok(());
         }
         let is_unknown = response.ttl == -1 && response.granted_ttl == 0;

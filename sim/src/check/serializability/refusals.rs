@@ -8,6 +8,7 @@ use pb::request_op::Request as Op;
 use super::leases::LeaseHistories;
 use super::operation::{Operation, is_linearizable};
 use crate::check::Finding;
+use crate::check::dialect::Difference;
 use crate::check::model::{NEVER_COMPACTED, Refused, Store, defects, execute};
 use crate::history::OpId;
 
@@ -72,7 +73,10 @@ impl RefusalContext<'_> {
         match &operation.request {
             Request::Compact(compact) => compact.revision <= self.compacted_possible,
             Request::Range(range) => range.revision > 0 && range.revision < self.compacted_possible,
-            Request::HashKv(hash) => hash.revision > 0 && hash.revision < self.compacted_possible,
+            Request::HashKv(hash) => {
+                let is_inclusive = self.store.dialect.has(Difference::HashRefusesCompactionRevision);
+                hash.revision > 0 && hash.revision < self.compacted_possible + i64::from(is_inclusive)
+            }
             Request::Txn(_) => self.somewhere(operation, Status::Compacted, self.compacted_possible),
             _ => false,
         }

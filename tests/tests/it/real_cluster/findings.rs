@@ -96,7 +96,10 @@ fn clients_log_in_defragment_and_request_progress_on_any_server() {
             fs::read_to_string(directory.path().join(run["history"].as_str().expect("a path"))).expect("kept");
         let lines = Vec::from_iter(history.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")));
         assert!(
-            lines[0]["server_version"].as_str().is_some_and(|it| it.starts_with("3.")) && lines[0]["users"] == true
+            lines[0]["server_version"]
+                .as_str()
+                .is_some_and(|it| it.starts_with("detcd ") == (server == launch::detcd()))
+                && lines[0]["users"] == true
         );
         assert!(lines.iter().any(|line| line["refused"] == "etcdserver: permission denied"));
         assert!(lines.iter().any(|line| line["response"]["defragment"].is_object()));
