@@ -80,7 +80,7 @@ mod tests {
     /// Returns the lines of a put of `a` that claims `revision`.
     fn put(op: u64, value: &str, revision: i64) -> String {
         format!(
-            r#"{{"at_ns":1,"event":"invoke","op":{op},"client":{op},"request":{{"put":{{"key":"a","value":"{value}"}}}}}}
+            r#"{{"at_ns":1,"event":"invoke","op":{op},"client":1,"request":{{"put":{{"key":"a","value":"{value}"}}}}}}
             {{"at_ns":1,"event":"return","op":{op},"response":{{"put":{{"header":{{"revision":{revision}}}}}}}}}
             "#
         )
@@ -100,7 +100,8 @@ mod tests {
         r#"[{"kv":{"key":"a","value":"1","create_revision":2,"mod_revision":2,"version":1}}]}"#,
         "\n"
     );
-    const TWO_EARLY_BOOKMARKS: &str = r#"{"at_ns":1,"event":"watch","watcher":1,"client":1,"request":{"key":"a","start_revision":9}}
+    const TWO_EARLY_BOOKMARKS: &str = r#"
+        {"at_ns":1,"event":"watch","watcher":1,"client":1,"request":{"key":"a","start_revision":9}}
         {"at_ns":1,"event":"receive","watcher":1,"response":{"header":{"revision":2},"created":true}}
         {"at_ns":1,"event":"receive","watcher":1,"response":{"header":{"revision":2}}}
         {"at_ns":1,"event":"receive","watcher":1,"response":{"header":{"revision":2}}}
@@ -117,7 +118,9 @@ mod tests {
     #[test]
     fn a_wrong_watcher_or_read_is_reported_once_and_the_check_goes_on() {
         // The first read is judged only with the revision, and before the put.
-        let found = checkers(&[&wrong_read(9), &put(1, "1", 2), TWO_EARLY_BOOKMARKS, REVISION, &wrong_read(2)]);
+        let write = put(1, "1", 2);
+        let (invocation, response) = write.split_at(write.find('\n').expect("two lines") + 1);
+        let found = checkers(&[invocation, &wrong_read(9), response, TWO_EARLY_BOOKMARKS, REVISION, &wrong_read(2)]);
         assert_eq!(found, (vec!["serializability", "watches", "serializability"], false));
         assert_eq!(checkers(&[&put(1, "1", 2), REVISION]), (vec![], false));
     }

@@ -98,7 +98,8 @@ impl Checker for MonotonicReads {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::observations::{Replica, judge};
+    use crate::check::dialect::Dialect;
+    use crate::check::observations::{Replica, answered, header, invoke, judge};
     use crate::machine::{M1, M2};
 
     #[test]
@@ -118,6 +119,23 @@ mod tests {
         let why = restarted(Readiness::CaughtUp).expect_err("its clients see less than before");
         assert_eq!(why.detail, "m1 serves clients at revision 1, but has shown revision 2 before");
         assert!(restarted(Readiness::Ready).is_err());
+    }
+
+    #[test]
+    fn a_read_on_a_real_member_has_every_revision_that_the_member_had_returned_before_it_began() {
+        let checked = |second_member, is_concurrent| {
+            let read = |op| invoke(op, 1, Request::Range(Default::default()));
+            let response = |op, member, revision| {
+                answered(op, Response::Range(RangeResponse { header: header(member, revision), ..Default::default() }))
+            };
+            let mut events = [read(1), response(1, 1, 5), read(2), response(2, second_member, 4)];
+            if is_concurrent {
+                events.swap(1, 2);
+            }
+            let config = CheckConfig { dialect: Dialect::of("3.5.1"), ..CheckConfig::new(3) };
+            judge(MonotonicReads::new(&config), |run| events.iter().for_each(|event| _ = run.history(event))).is_ok()
+        };
+        assert_eq!([checked(1, false), checked(1, true), checked(2, false)], [false, true, true]);
     }
 
     #[test]

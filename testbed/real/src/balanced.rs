@@ -9,7 +9,7 @@ use detcd_history::recorder::Connection;
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, Outcome};
 use detcd_sim::machine::MachineId;
 
-use crate::clients::Library as _;
+use crate::users;
 use crate::world::World;
 
 pub(crate) struct Members {
@@ -44,7 +44,7 @@ impl Dialer for Members {
         let ports = self.world.ports_for(self.client, &[machine]).await?;
         let pid = self.pid(machine)?;
         let timeout = Duration::from_nanos(self.world.plan.workload.timeout_ns);
-        Some((Connection::connect_as(&ports, timeout, self.world.root()).await?, pid))
+        Some((users::connect(&ports, timeout, self.world.root()).await?, pid))
     }
 
     fn is_closed(&self, machine: MachineId, (_, pid): &Self::Connection) -> bool {

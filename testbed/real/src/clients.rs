@@ -11,7 +11,7 @@ use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{MoveLeaderRequest, WatchCreateRequest, WatchResponse};
 use detcd_core::proto::mvccpb::Event;
 use detcd_history::client::{Client, Pool, Transport};
-use detcd_history::recorder::{Connection, Endpoints, TIMEOUT, WatchStream};
+use detcd_history::recorder::{Connection, TIMEOUT, WatchStream};
 use detcd_sim::balancer::Balancer;
 use detcd_sim::history::{ClientId, HistoryEvent, MS, Nanos, OpId, Outcome, PROBES};
 use detcd_sim::impact::Due;
@@ -70,11 +70,7 @@ impl Library for Connection {
     }
 
     async fn connect_as(ports: &[u16], call_timeout: Duration, user: Option<&str>) -> Option<Connection> {
-        let anonymous = Endpoints::on_loopback(ports.iter().copied());
-        let endpoints = user.into_iter().fold(anonymous, |it, name| it.with_user(name, users::PASSWORD));
-        let mut connection = endpoints.connect(0).await.ok()?;
-        connection.timeout = call_timeout;
-        Some(connection)
+        users::connect(ports, call_timeout, user).await
     }
 
     async fn send(&mut self, request: Request) -> Outcome {

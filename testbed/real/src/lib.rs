@@ -12,11 +12,13 @@
 //! | `nemesis`, `clients`, `users`, `steps` | The faults, the operations and the steps of the plan. |
 //! | `replicas`, `watchers` | The checks that need more than the history. |
 //! | `run`, `findings`, `outcome` | The phases of a run, its violations, and its verdict, impact and report. |
-//! | `campaign`, `shrink` | Many runs side by side, and the search for the fewest steps that fail. |
+//! | `campaign` | Many runs side by side. |
+//! | `saved`, `candidate`, `shrink` | What a failed run leaves, and the search for the fewest steps that fail. |
 
 mod balanced;
 #[doc(hidden)]
 pub mod campaign;
+mod candidate;
 #[doc(hidden)]
 pub mod catalogue;
 #[doc(hidden)]
@@ -34,6 +36,7 @@ mod relay;
 mod replicas;
 #[doc(hidden)]
 pub mod run;
+mod saved;
 pub mod sequence;
 mod servers;
 #[doc(hidden)]

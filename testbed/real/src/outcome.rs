@@ -20,7 +20,7 @@ use detcd_scenarios::interrupt::EXIT_INTERRUPTED;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::faults::Deviation;
 use detcd_sim::history::{HistoryEvent, Nanos};
-use detcd_sim::impact::{Meter, StepResult};
+use detcd_sim::impact::Meter;
 use detcd_sim::plan::Plan;
 use detcd_sim::scenario::FaultKind;
 use detcd_sim::{RunReport, TraceLine};
@@ -28,9 +28,9 @@ use serde_json::json;
 
 use crate::findings::{self, Found, Known};
 use crate::run::{HISTORY, Recorded, Runner};
-use crate::shrink;
 use crate::support::Setup;
 use crate::world::Account;
+use crate::{candidate, saved};
 
 const REPORT: &str = "report.html";
 
@@ -129,7 +129,8 @@ impl Outcome {
         if keep == Keep::None || keep == Keep::Failures && matches!(outcome.exit_status(), 0 | EXIT_INTERRUPTED) {
             return std::fs::remove_dir_all(&directory).map(|()| Some(outcome)).map_err(failed);
         }
-        shrink::save(&outcome, &strikes, &directory).map_err(failed)?;
+        saved::save(&outcome.setup, &outcome.findings, &strikes, &outcome.run.impact.steps, &directory)
+            .map_err(failed)?;
         outcome.write_report(history, &directory)?;
         Ok(Some(Outcome { directory: Some(directory), ..outcome }))
     }
@@ -189,7 +190,7 @@ impl Outcome {
         if history.ending.as_ref().is_some_and(|ending| ending.kind == Verdict::Crash) {
             self.last_lines.iter().for_each(|line| history.checked.finding.actual += &format!("\n{line}"));
         }
-        let scenario = shrink::text(&self.setup.scenario);
+        let scenario = candidate::text(&self.setup.scenario);
         let mut run = Observed { scenario, ..Observed::of_history(self.title(), history) };
         run.path = Some(directory.join(HISTORY));
         run.impact = Some(self.run.impact.clone());
@@ -238,10 +239,6 @@ impl Outcome {
         let disks = self.setup.disk_obstacle.as_ref().map(|why| format!("; there are no disk faults, because {why}"));
         let names = names.join(", ") + &disks.unwrap_or_default();
         (!names.is_empty()).then(|| format!("not tested, because this level or server leaves them out: {names}"))
-    }
-
-    pub(crate) fn steps(&self) -> &[StepResult] {
-        &self.run.impact.steps
     }
 
     fn file(&self, name: &str) -> Option<String> {

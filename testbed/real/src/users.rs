@@ -1,19 +1,32 @@
-//! Enables authentication, and changes the users' roles during a run. Histories have none of these requests.
+//! Enables authentication, logs in, and changes the users' roles during a run. Histories have none of these requests.
+
+use std::time::Duration;
 
 use detcd_core::api::Request;
 use detcd_core::proto::{authpb, etcdserverpb as pb};
-use detcd_history::recorder::Endpoints;
+use detcd_history::recorder::{Connection, Endpoints};
 use detcd_sim::prng::{below, nth};
 use detcd_sim::workload::users::Users;
 
 pub(crate) const ROOT: &str = "root";
 /// The password of all users.
-pub(crate) const PASSWORD: &str = "secret";
+const PASSWORD: &str = "secret";
 /// Clients log in with each connection, and the default cost would take all CPU time.
 pub(crate) const CHEAP_PASSWORDS: &str = "--bcrypt-cost=4";
 
 /// The key ranges of permissions: all keys, the hot keys, and two parts of those.
 const RANGES: [(&str, &str); 4] = [("\0", "\0"), ("k", "l"), ("k0", "k2"), ("k2", "k9")];
+
+/// Connects to the first of these loopback ports, and logs in if there is a `user`.
+pub(crate) async fn connect(ports: &[u16], call_timeout: Duration, user: Option<&str>) -> Option<Connection> {
+    let mut endpoints = Endpoints::on_loopback(ports.iter().copied());
+    if let Some(name) = user {
+        endpoints = endpoints.with_user(name, PASSWORD);
+    }
+    let mut connection = endpoints.connect(0).await.ok()?;
+    connection.timeout = call_timeout;
+    Some(connection)
+}
 
 fn grant_role(user: &str, role: &str) -> Request {
     Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() })

@@ -22,7 +22,6 @@ use detcd_sim::plan::{Plan, Throttle};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::clients::Library as _;
 use crate::relay::{Relays, dial};
 use crate::replicas::Replicas;
 use crate::servers::{Change, Member, Servers};
@@ -111,7 +110,7 @@ impl World {
     /// Connects to a member as root, bypassing the relays.
     pub(crate) async fn connect_directly(&self, machine: MachineId) -> Option<Connection> {
         let port = self.servers.borrow().client_ports()[machine];
-        Connection::connect_as(&[port], TIMEOUT, self.root()).await
+        users::connect(&[port], TIMEOUT, self.root()).await
     }
 
     /// Returns whether the clients have stopped making calls.

@@ -143,8 +143,8 @@ impl Connection {
     /// Sends a request and waits for the response. The error is the message of the gRPC status.
     ///
     /// # Panics
-    /// If the history format does not [support](crate::format::supports) the request, and no step or edit of users sends
-    /// it.
+    /// If the history format does not [support](crate::format::supports) the request, and neither a step nor an
+    /// edit of users sends it.
     pub async fn call(&mut self, request: Request) -> Result<Response, String> {
         match request {
             Request::Range(it) => self.ask("KV/Range", it).await.map(Response::Range),

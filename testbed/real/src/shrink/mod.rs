@@ -1,8 +1,6 @@
 //! Shrinks a failure of real servers. A real run cannot be replayed, so each candidate runs several times, and the
 //! result comes with the share of its runs that fail.
 
-mod candidate;
-mod saved;
 mod transcript;
 
 use std::cell::Cell;
@@ -18,14 +16,12 @@ use detcd_scenarios::campaign::runner::quoted;
 use detcd_scenarios::interrupt::EXIT_INTERRUPTED;
 use detcd_scenarios::usage::UsageError;
 
-use self::candidate::Candidate;
-pub(crate) use self::candidate::text;
-use self::saved::Saved;
-pub(crate) use self::saved::save;
 use crate::campaign::in_parallel;
+use crate::candidate::Candidate;
 use crate::findings::Known;
 use crate::outcome::{Keep, Outcome};
 use crate::run::{HISTORY, Runner};
+use crate::saved::Saved;
 use crate::support::{Setup, Target};
 
 /// The name of the result in the directory of the run.

@@ -13,8 +13,8 @@ use detcd_sim::plan::Plan;
 use detcd_sim::scenario::{FaultKind, FaultTarget, Group, Phases, Span, Speller, Step, WorkloadSpec, spell_duration};
 use detcd_sim::{RunOptions, Scenario, TraceLine};
 
-use super::candidate::Candidate;
-use super::saved::{Action, Saved, Violation};
+use crate::candidate::Candidate;
+use crate::saved::{Action, Saved, Violation};
 
 /// A scenario has at most 1,000 steps, and the faults need some.
 const REQUESTS_MAX: usize = 800;

@@ -14,10 +14,12 @@ pub struct Case {
     pub status: i32,
     /// Further knobs, each after a comma.
     pub knobs: &'static str,
+    /// Further steps at the real level.
+    pub on_real: &'static [&'static str],
 }
 
 pub fn case(steps: &[&'static str], seen: &'static str) -> Case {
-    Case { steps: steps.to_vec(), seen, is_sorted: false, status: 0, knobs: "" }
+    Case { steps: steps.to_vec(), seen, is_sorted: false, status: 0, knobs: "", on_real: &[] }
 }
 
 /// Returns the cases of a kind. Those for programs have none: `testbed/server-sim/tests/` has their tests.
@@ -49,7 +51,10 @@ pub fn of(kind: FaultKind) -> Vec<Case> {
         DiskStall => vec![case(&["disk-stall m2, m3 for 6s"], "rrr")],
         SyncStall => vec![case(&["sync-stall m2, m3 for 6s"], "rrr")],
         SyncIgnored => vec![Case { status: 1, ..case(&["sync-ignored m3", "sleep 1s", "crash m3"], "wwt") }],
-        NoSpace => vec![case(&["no-space all members"], "rrr")],
+        NoSpace => {
+            // No flag makes the segments of a real member's WAL small.
+            vec![Case { on_real: &["fill 1400 keys of 100KB"], ..case(&["no-space all members"], "rrr") }]
+        }
         WriteError => vec![case(&["write-error m3"], "wwu"), case(&["write-error m3 as reboot"], "wwu")],
         SyncError => vec![case(&["sync-error m3"], "wwu")],
         KillAtWrite => vec![case(&["kill-at-write m3 by 5"], "wwu")],

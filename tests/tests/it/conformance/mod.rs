@@ -18,11 +18,12 @@ use self::cases::Case;
 use crate::real_cluster::disks::lacks_fuse;
 
 /// Returns the scenario of a case. After its faults, it asks each member for a write and for a serializable read.
-fn scenario(case: &Case, rest: &str) -> String {
+fn scenario(level: Level, case: &Case, rest: &str) -> String {
     let members = case.seen.len();
     let mut steps = vec!["{ until = 'move-leader m1' }".to_string(), "{ until = 'all ready' }".into()];
     steps.push("'fill 20 keys of 100B'".into());
-    steps.extend(case.steps.iter().map(|step| format!("'{step}'")));
+    let on_real = if level == Level::Real { case.on_real } else { &[] };
+    steps.extend(case.steps.iter().chain(on_real).map(|step| format!("'{step}'")));
     steps.push("'sleep 3500ms'".into());
     for number in 1..=members {
         for request in ["put a 1", "get a --consistency=s"] {
@@ -44,7 +45,8 @@ fn scenario(case: &Case, rest: &str) -> String {
 fn run(level: Level, case: &Case, rest: &str) -> (Option<i32>, Value) {
     let directory = tempdir().expect("a directory");
     let server = if level == Level::Server { "server = {}" } else { "" };
-    fs::write(directory.path().join("case.toml"), scenario(case, &format!("{server}\n{rest}"))).expect("written");
+    fs::write(directory.path().join("case.toml"), scenario(level, case, &format!("{server}\n{rest}")))
+        .expect("written");
     let mut command =
         Command::new(launch::programs(&["detcd-sim", "detcd-server-sim", "detcd-real"]).join("detcd-sim"));
     match level {

@@ -22,7 +22,7 @@ const KEPT: [&str; 9] = [
 ];
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Candidate {
+pub(crate) struct Candidate {
     settings: Table,
     pub steps: Vec<Step>,
 }

@@ -9,12 +9,14 @@ use detcd_sim::Scenario;
 use detcd_sim::check::Subject;
 use detcd_sim::faults::Strike;
 use detcd_sim::history::{MS, Nanos};
+use detcd_sim::impact::StepResult;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::FaultKind;
 use serde::{Deserialize, Serialize};
 
+use crate::candidate;
 use crate::findings::Found;
-use crate::outcome::Outcome;
+use crate::support::Setup;
 
 /// The scenario, with the sections that a swarm has drawn.
 const SCENARIO: &str = "scenario.toml";
@@ -22,7 +24,7 @@ const RUN: &str = "run.json";
 const FORMAT: &str = "detcd-real-run";
 
 #[derive(Deserialize, Serialize)]
-pub(super) struct Saved {
+pub(crate) struct Saved {
     format: String,
     version: u64,
     pub seed: u64,
@@ -34,7 +36,7 @@ pub(super) struct Saved {
 }
 
 #[derive(Deserialize, Serialize)]
-pub(super) struct Violation {
+pub(crate) struct Violation {
     pub signature: String,
     /// The checker and the detail.
     pub message: String,
@@ -45,7 +47,7 @@ pub(super) struct Violation {
 
 /// A fault with its members, or a request of a step.
 #[derive(Deserialize, Serialize)]
-pub(super) struct Action {
+pub(crate) struct Action {
     /// The command of a step, without a duration.
     pub command: String,
     pub kind: Option<FaultKind>,
@@ -71,9 +73,14 @@ impl Violation {
     }
 }
 
-/// Writes the files of a run, in which `strikes` were applied.
-pub(crate) fn save(outcome: &Outcome, strikes: &[(Strike, Nanos, Option<Nanos>)], directory: &Path) -> io::Result<()> {
-    let setup = &outcome.setup;
+/// Writes the files of a run, in which `strikes` were applied and `steps` have ended.
+pub(crate) fn save(
+    setup: &Setup,
+    findings: &[Found],
+    strikes: &[(Strike, Nanos, Option<Nanos>)],
+    steps: &[StepResult],
+    directory: &Path,
+) -> io::Result<()> {
     let mut actions = Vec::new();
     for (strike, at_ns, end_ns) in strikes {
         let mut fault = strike.fault;
@@ -89,9 +96,7 @@ pub(crate) fn save(outcome: &Outcome, strikes: &[(Strike, Nanos, Option<Nanos>)]
         let action = |command| Action { command, kind: Some(fault.kind), member, at_ns: *at_ns, end_ns: *end_ns };
         actions.extend(commands.into_iter().map(action));
     }
-    for step in
-        outcome.steps().iter().filter(|it| ["fill ", "move-leader m"].iter().any(|verb| it.step.starts_with(verb)))
-    {
+    for step in steps.iter().filter(|it| ["fill ", "move-leader m"].iter().any(|verb| it.step.starts_with(verb))) {
         let member = step.machines.first().and_then(|name| name.parse().ok()).map(MachineId::number);
         let member = if step.step.starts_with("fill ") { member } else { None };
         actions.push(Action {
@@ -102,9 +107,9 @@ pub(crate) fn save(outcome: &Outcome, strikes: &[(Strike, Nanos, Option<Nanos>)]
             end_ns: None,
         });
     }
-    let violations = outcome.findings.iter().map(Violation::of).collect();
+    let violations = findings.iter().map(Violation::of).collect();
     let saved = Saved { format: FORMAT.into(), version: 1, seed: setup.seed, scenario: None, violations, actions };
-    std::fs::write(directory.join(SCENARIO), super::text(&setup.scenario))?;
+    std::fs::write(directory.join(SCENARIO), candidate::text(&setup.scenario))?;
     std::fs::write(directory.join(RUN), serde_json::to_vec(&saved)?)
 }
 
