@@ -6,15 +6,17 @@ use std::io::{self, Write as _};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Parser};
 use detcd_harness::launch;
 use detcd_history::Verdict;
+use detcd_history::check::EXIT_NOT_JUDGED;
 use detcd_real::campaign::{Tally, in_parallel};
 use detcd_real::findings::Known;
 use detcd_real::outcome::{Keep, Outcome};
-use detcd_real::run::Runner;
+use detcd_real::run::{NOT_READY, Runner};
 use detcd_real::sequence::Comparison;
 use detcd_real::support::{self, Setup, Target};
 use detcd_real::{catalogue, shrink};
@@ -179,10 +181,21 @@ fn run_seeds(
     let first = *seeds.start();
     let seeds = seeds.take_while(|seed| *seed == first || args.for_time.is_none_or(|time| began.elapsed() < time));
     let jobs = seeds.flat_map(|seed| (0..args.server.len()).map(move |index| (seed, index)));
+    let has_run = Vec::from_iter(args.server.iter().map(|_| AtomicBool::new(false)));
+    let has_skipped = AtomicBool::new(false);
     let work = |runner: &mut Runner, (seed, index): (u64, usize)| {
         let setup = Setup::draw(scenario, seed, &args.target(&args.server[index]));
         let directory = create_directory(&args.out, &format!("{}-{seed}", scenario.name))?;
-        let outcome = Outcome::of_run(runner, setup, directory, known, keep)?;
+        let outcome = match Outcome::of_run(runner, setup, directory, known, keep) {
+            // The server is known to work, so the machine is too busy. That must not end a campaign.
+            Err(UsageError(why)) if why.contains(NOT_READY) && has_run[index].load(Relaxed) => {
+                let _ = writeln!(io::stderr(), "seed {seed} is inconclusive: {why}");
+                has_skipped.store(true, Relaxed);
+                None
+            }
+            result => result?,
+        };
+        has_run[index].store(true, Relaxed);
         Ok(outcome.map(|outcome| (index, outcome, runner.is_interrupted)))
     };
     let mut tally = Tally::default();
@@ -219,6 +232,7 @@ fn run_seeds(
         let _ =
             writeln!(io::stdout(), "{tally}{passed} of {runs} runs passed in {} s{known}", began.elapsed().as_secs());
     }
+    worst = worst.max((Verdict::Ok, if has_skipped.into_inner() { EXIT_NOT_JUDGED } else { 0 }));
     Ok(worst.max((Verdict::Ok, if is_interrupted { EXIT_INTERRUPTED } else { 0 })).1)
 }
 

@@ -30,6 +30,8 @@ use crate::{steps, users};
 
 /// The name of the history in the directory of a run.
 pub const HISTORY: &str = "history.jsonl";
+/// The words of the error if the members run, but do not serve.
+pub const NOT_READY: &str = "the cluster was not ready";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Makes runs until SIGINT, SIGTERM or SIGHUP arrives.
@@ -137,7 +139,7 @@ async fn start(setup: &Setup, directory: &Path, is_relayed: bool) -> Result<Rc<W
         }
         Ok((ids, version))
     });
-    let ready = ready.await.unwrap_or_else(|_| Err(format!("the cluster was not ready within {START_TIMEOUT:?}")));
+    let ready = ready.await.unwrap_or_else(|_| Err(format!("{NOT_READY} within {START_TIMEOUT:?}")));
     let (ids, version) = ready.map_err(|why| {
         let logs = servers.save_logs(directory).map(|()| format!("; the logs are in {}", directory.display()));
         format!("--server {}: {why}{}", setup.program.display(), logs.unwrap_or_default())
