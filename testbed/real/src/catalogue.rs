@@ -20,6 +20,7 @@ embedded! {
     "crash-after-defrag"
     "crash-in-compaction"
     "early-progress"
+    "empty-hash"
     "future-watch-progress"
     "future-watch-snapshot"
     "kill-in-catch-up"

@@ -348,7 +348,7 @@ pub(crate) fn direct(world: &World, machine: MachineId) -> Client<Route<'_, Conn
 /// reference watcher, which would hide an early lease expiry.
 async fn report_revisions(world: Rc<World>, machine: MachineId) {
     let start_revision = world.reported.get() + 1;
-    let all = WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), start_revision, ..Default::default() };
+    let all = WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
     let report = |revision, events: &[Event]| {
         let events = events.into();
         if let Err(violation) = world.replicas.borrow_mut().take(world.log.now(), machine, revision, &events) {
@@ -359,7 +359,17 @@ async fn report_revisions(world: Rc<World>, machine: MachineId) {
             world.record(HistoryEvent::Revision { revision, events });
         }
     };
-    direct(&world, machine).watch_revisions(all, || world.has_left(machine), report).await;
+    let is_stopping = || world.is_stopping(machine);
+    // etcd delays its shutdown for open streams, so this watcher leaves a member that is stopping.
+    while !world.has_left(machine) {
+        let start_revision = start_revision.max(world.replicas.borrow().reached(machine) + 1);
+        let request = WatchCreateRequest { start_revision, ..all.clone() };
+        tokio::select! {
+            () = direct(&world, machine).watch_revisions(request, || world.has_left(machine), &report) => {}
+            () = world.wait_until(is_stopping) => {}
+        }
+        world.wait_until(|| !is_stopping()).await;
+    }
 }
 
 /// The transport of one client: the library `L`, and the ports on which it reaches the members.

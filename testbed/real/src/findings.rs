@@ -10,7 +10,7 @@ use detcd_replay::history::History;
 use detcd_scenarios::campaign::signature::{grouped_by, signature};
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::usage::UsageError;
-use detcd_sim::check::{Finding, Violation, ViolationKind, replicas_agree};
+use detcd_sim::check::{Finding, Violation, replicas_agree, watches};
 
 /// A violation of a run.
 #[derive(Clone, Debug)]
@@ -57,31 +57,34 @@ fn symptom(detail: &str) -> String {
 }
 
 /// Returns the violations of the history at `path` and the runner's own, one for each signature. Those that are not
-/// known come first. What follows from members that differ, or from a wrong write, is left out.
+/// known come first. What follows from members that differ, or from a wrong write, is left out, and the flag says
+/// whether that has happened.
 pub(crate) fn distinct(
     path: &Path,
     history: &History,
     of_runner: Option<Violation>,
     known: &Known,
-) -> Result<Vec<Found>, UsageError> {
+) -> Result<(Vec<Found>, bool), UsageError> {
     let is_surveyed = history.ending.is_some() && history.checked.by_key.is_none();
     let surveyed = if is_surveyed { survey_file(path)? } else { Survey::default() };
     let mut all = Vec::from_iter(surveyed.violations.into_iter().map(|violation| Found::of(violation, known)));
     if all.is_empty() {
         all.extend(history.ending.clone().map(|ending| Found::new(ending, history.checked.finding.clone(), known)));
     }
+    let mut is_cut_short = surveyed.is_cut_short;
     match of_runner {
         Some(violation) if violation.checker == replicas_agree::NAME => {
+            is_cut_short = true;
             all.retain(|found| found.ending.at_ns < violation.at);
             all.insert(0, Found::of(violation, known));
         }
-        Some(violation) if violation.kind == ViolationKind::Liveness && surveyed.is_cut_short => {}
+        Some(violation) if is_cut_short && ["convergence", watches::NAME].contains(&violation.checker) => {}
         other => all.extend(other.map(|violation| Found::of(violation, known))),
     }
     let mut seen = BTreeSet::new();
     all.retain(|found| seen.insert((found.signature.clone(), found.known_as.clone())));
     all.sort_by_key(|found| found.known_as.is_some());
-    Ok(all)
+    Ok((all, is_cut_short))
 }
 
 fn survey_file(path: &Path) -> Result<Survey, UsageError> {

@@ -137,6 +137,11 @@ fn run(args: &RealArgs) -> Result<u8, UsageError> {
     if let Some(flag) = flags.find(|flag| support::is_unmodelled(flag)) {
         return Err(UsageError(format!("{flag} is not supported: the checkers assume etcd's default")));
     }
+    if scenario.real.iter().flat_map(|real| &real.flags).any(|flag| flag.contains("quota-backend-bytes")) {
+        return Err(UsageError(format!(
+            "{name}: set the quota with `knobs.quota_bytes`, so that the run expects its alarm"
+        )));
+    }
     let first = args.seed.unwrap_or_else(fresh_seed);
     let last = if args.for_time.is_some() { u64::MAX } else { first };
     let seeds = args.seeds.map_or(first..=last, |seeds| seeds.start..=seeds.end - 1);

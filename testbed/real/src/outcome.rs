@@ -166,8 +166,12 @@ impl Outcome {
                 run.untested.push(format!("the bounds are untested, because {name} was left out"));
             }
         }
-        let findings = findings::distinct(&directory.join(HISTORY), history, run.verdict.violation().cloned(), known)?;
+        let (findings, is_cut_short) =
+            findings::distinct(&directory.join(HISTORY), history, run.verdict.violation().cloned(), known)?;
         let checked = history.checked.clone();
+        if is_cut_short && findings.iter().all(|found| found.known_as.is_some()) {
+            run.tested.unmet.push("the rest of the run, because a known violation has ended its check".into());
+        }
         run.tested.has_calls = checked.acknowledged > 0;
         run.tested.left_out = setup.left_out.iter().cloned().collect();
         run.tested.untested_bounds.clone_from(&run.untested);
@@ -327,8 +331,8 @@ impl fmt::Display for Outcome {
             }
         }
         if let Some(directory) = self.directory.as_ref().filter(|_| self.ending().is_some()) {
-            let [directory, server] = [directory, &self.setup.program].map(|path| quoted(&path.to_string_lossy()));
-            writeln!(f, "  shrink:  detcd-sim real --shrink {directory} --server {server}")?;
+            let directory = quoted(&directory.to_string_lossy());
+            writeln!(f, "  shrink:  detcd-sim real --shrink {directory} {}", self.setup.target_arguments)?;
         }
         if f.alternate() {
             return Ok(());

@@ -32,6 +32,8 @@ use crate::{steps, users};
 pub const HISTORY: &str = "history.jsonl";
 /// The words of the error if the members run, but do not serve.
 pub const NOT_READY: &str = "the cluster was not ready";
+/// If steps may have written more, the final read leaves out the values.
+const FINAL_READ_BYTES_MAX: u64 = 32 << 20;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Makes runs until SIGINT, SIGTERM or SIGHUP arrives.
@@ -110,8 +112,8 @@ pub fn record_script(
     finish(&world, directory, false)
 }
 
-fn read_all_keys() -> Request {
-    Request::Range(RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() })
+fn read_all_keys(keys_only: bool) -> Request {
+    Request::Range(RangeRequest { key: "\0".into(), range_end: "\0".into(), keys_only, ..Default::default() })
 }
 
 /// Starts the members, and the relays if the run `is_relayed`. The time of the plan starts when all members serve
@@ -182,7 +184,7 @@ async fn wait_until_ready(servers: &mut Servers, direct: &Endpoints) -> Result<V
                 return Err(why);
             }
         }
-        let response = async { direct.connect(ids.len()).await?.call(read_all_keys()).await }.await;
+        let response = async { direct.connect(ids.len()).await?.call(read_all_keys(false)).await }.await;
         if servers.has_forked() {
             return Err("it has forked the server, which faults would miss; a wrapper script must use `exec`".into());
         }
@@ -238,7 +240,9 @@ async fn converge(world: &World, machine: MachineId) {
             return world.wait_until(|| world.reported.get() >= revision).await;
         }
     }
-    let revision = client.retry(|_| Some(read_all_keys())).await.as_ref().and_then(header_revision);
+    // A line of a history has a limit.
+    let is_large = world.plan.script.keys * world.plan.script.value_bytes > FINAL_READ_BYTES_MAX;
+    let revision = client.retry(|_| Some(read_all_keys(is_large))).await.as_ref().and_then(header_revision);
     world.wait_until(|| Some(world.replicas.borrow().reached(machine)) >= revision).await;
 }
 

@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
+use std::process::ExitStatus;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use detcd_harness::cluster::{Cluster, ClusterError, ClusterOptions, MemberProcess, release_port};
 use detcd_sim::machine::{MachineId, PerMachine};
+use rustix::process::Signal;
 
 use crate::dialler;
 use crate::disk::{Disk, Mount};
@@ -179,9 +182,11 @@ impl Servers {
             return Ok(Some(Change::Started));
         }
         if let Some(status) = cluster.poll_exit(index)? {
-            member.has_halted = disk.is_some_and(Disk::reap);
+            let log = cluster.members()[index].log();
+            let is_deliberate = !is_accident(status, &log);
+            member.has_halted = disk.is_some_and(Disk::reap) && is_deliberate;
             return Ok(Some(match member.stopping_since {
-                Some(_) => Change::Stopped,
+                Some(_) if is_deliberate => Change::Stopped,
                 None if member.has_halted => Change::Stopped,
                 None if status.success() && self.leaving.contains(&machine) => Change::Stopped,
                 None if status.success() && self.may_leave.contains(&machine) => {
@@ -189,8 +194,8 @@ impl Servers {
                     Change::Stopped
                 }
                 None if status.code() == Some(1) && self.joining.contains(&machine) => Change::Stopped,
-                None => {
-                    let (cause, lines) = last_words(&cluster.members()[index].log());
+                _ => {
+                    let (cause, lines) = last_words(&log);
                     Change::Failed(format!("{machine} exited ({status}): {cause}"), lines)
                 }
             }));
@@ -238,12 +243,22 @@ impl Drop for Servers {
     }
 }
 
+/// Returns whether an exit is a bug, even during a shutdown or after a failure of the disk: a signal that no fault
+/// sends, a runtime error of Go, or a panic of Rust.
+fn is_accident(status: ExitStatus, log: &str) -> bool {
+    status.signal().is_some_and(|signal| ![Signal::KILL, Signal::TERM].map(Signal::as_raw).contains(&signal))
+        || ["panic: runtime error", "fatal error: ", "SIGSEGV: ", "SIGABRT: ", "panicked at"]
+            .iter()
+            .any(|words| log.contains(words))
+}
+
 /// Returns the message of a log that most likely says why its process has exited, and the lines around it.
 fn last_words(log: &str) -> (String, Vec<String>) {
     let shorten = |line: &str| line[..line.floor_char_boundary(400)].to_string();
     let lines = Vec::from_iter(log.lines().filter(|line| !line.trim().is_empty()));
-    let is_cause =
-        |line: &&str| ["panic", "fatal", "flag provided", "error: "].iter().any(|word| line.starts_with(word));
+    let is_cause = |line: &&str| {
+        ["panic", "fatal", "flag provided", "invalid value", "error: "].iter().any(|word| line.starts_with(word))
+    };
     let at = lines.iter().position(is_cause).unwrap_or(lines.len().saturating_sub(1));
     // A panic is followed by the stacks of all goroutines.
     let end = lines.len().min(at + LAST_LINES - 2);
@@ -257,6 +272,13 @@ fn last_words(log: &str) -> (String, Vec<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_disk_explains_a_deliberate_exit_and_no_other() {
+        let exited = ExitStatus::from_raw(2 << 8);
+        assert!(!is_accident(exited, "panic: failed to commit") && !is_accident(ExitStatus::from_raw(9), ""));
+        assert!(is_accident(exited, "panic: runtime error: nil pointer") && is_accident(ExitStatus::from_raw(11), ""));
+    }
 
     #[test]
     fn the_last_words_are_the_start_of_a_panic_or_else_the_last_message() {

@@ -130,7 +130,7 @@ impl Stage for Processes<'_> {
     }
 
     fn is_stopping(&self, machine: MachineId) -> bool {
-        self.is_running(machine) && self.world.servers.borrow().members[machine].is_stopping()
+        self.world.is_stopping(machine)
     }
 
     fn peer_url(&self, machine: MachineId) -> String {

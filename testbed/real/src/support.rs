@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use detcd_scenarios::campaign::runner::quoted;
 use detcd_sim::machine::MachineId;
 use detcd_sim::plan::Plan;
 use detcd_sim::scenario::kinds::Victim;
@@ -23,6 +24,16 @@ pub struct Target {
     pub has_host_disk: bool,
 }
 
+impl Target {
+    /// Returns the last arguments of a command that selects this target.
+    pub(crate) fn arguments(&self) -> String {
+        let mut words = vec!["--server".to_string(), self.program.to_string_lossy().into()];
+        words.extend(self.has_host_disk.then(|| "--host-disk".into()));
+        words.extend((!self.flags.is_empty()).then(|| "--".into()));
+        Vec::from_iter(words.iter().chain(&self.flags).map(|word| quoted(word))).join(" ")
+    }
+}
+
 /// Everything that is decided before a run starts.
 pub struct Setup {
     pub seed: u64,
@@ -31,6 +42,8 @@ pub struct Setup {
     /// The plan, without what is left out.
     pub plan: Plan,
     pub program: PathBuf,
+    /// The arguments that select the same server and flags again.
+    pub target_arguments: String,
     /// The flags of each initial member and of each that steps may add, besides its name, directory and URLs.
     pub flags: Vec<Vec<String>>,
     /// Whether the data directories are on disks that have the scenario's latency and faults.
@@ -101,6 +114,7 @@ impl Setup {
             scenario,
             plan,
             program: program.clone(),
+            target_arguments: target.arguments(),
             flags,
             has_model_disks: wants_disks && disk_obstacle.is_none(),
             client_regions: settled.workload.unwrap_or_default().regions.len().max(1),

@@ -19,11 +19,14 @@ const RANGES: [(&str, &str); 4] = [("\0", "\0"), ("k", "l"), ("k0", "k2"), ("k2"
 
 /// Connects to the first of these loopback ports, and logs in if there is a `user`.
 pub(crate) async fn connect(ports: &[u16], call_timeout: Duration, user: Option<&str>) -> Option<Connection> {
-    let mut endpoints = Endpoints::on_loopback(ports.iter().copied());
-    if let Some(name) = user {
-        endpoints = endpoints.with_user(name, PASSWORD);
-    }
-    let mut connection = endpoints.connect(0).await.ok()?;
+    let anonymous = || Endpoints::on_loopback(ports.iter().copied());
+    let endpoints = user.map_or_else(anonymous, |name| anonymous().with_user(name, PASSWORD));
+    let connected = match endpoints.connect(0).await {
+        // A learner serves no login, but a request can still find out that it is one.
+        Err(error) if error.contains("not supported for learner") => anonymous().connect(0).await,
+        other => other,
+    };
+    let mut connection = connected.ok()?;
     connection.timeout = call_timeout;
     Some(connection)
 }

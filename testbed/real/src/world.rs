@@ -176,6 +176,12 @@ impl World {
         self.servers.borrow().members.iter().all(|member| member.crashes + member.restarts + member.pauses == 0)
     }
 
+    /// Returns whether a member's process has been asked to shut down, and still runs.
+    pub(crate) fn is_stopping(&self, machine: MachineId) -> bool {
+        let servers = self.servers.borrow();
+        servers.process(machine).pid().is_some() && servers.members[machine].is_stopping()
+    }
+
     /// Returns whether a machine waits for a step to start it.
     pub(crate) fn is_spare(&self, machine: MachineId) -> bool {
         self.servers.borrow().spares.contains(&machine)

@@ -101,10 +101,10 @@ pub fn shrink(
         let text = format!("# {failures} of {runs} runs fail with: {}\n{candidate}", violation.signature);
         std::fs::write(path, text).map_err(|error| UsageError(format!("{}: {error}", path.display())))?;
     }
-    let [file, server] = [&directory.join(SHRUNK), &target.program].map(|path| quoted(&path.to_string_lossy()));
+    let file = quoted(&directory.join(SHRUNK).to_string_lossy());
     Ok(Shrunk {
         signature: violation.signature.clone(),
-        command: format!("detcd-sim real {file} --server {server} --seed {}", saved.seed),
+        command: format!("detcd-sim real {file} --seed {} {}", saved.seed, target.arguments()),
         best,
         runs: search.runs.get(),
         is_interrupted: search.is_interrupted.get(),
