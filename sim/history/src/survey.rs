@@ -1,7 +1,7 @@
 //! Finds several violations in one history, so that one bug does not hide the others.
 //!
-//! A wrong response to a watcher or a read leaves the checkers' model intact, so the check goes on. After a wrong write
-//! or revision, the model no longer describes the cluster, and the check ends.
+//! A wrong response to a watcher or a read leaves the checkers' model intact, so the check continues. After a wrong
+//! write or revision, the model no longer describes the cluster, and the check ends.
 
 use detcd_sim::check::{Subject, Violation, has_effect, serializability, watches};
 use detcd_sim::history::{HistoryEvent, OpId, Outcome};

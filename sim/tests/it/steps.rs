@@ -82,7 +82,11 @@ fn every_kind_of_fault_begins_and_ends_under_all_checkers() {
     let idle = [FaultKind::Ring, FaultKind::SyncIgnored, FaultKind::MemoryLimit];
     for kind in FaultKind::ALL.iter().filter(|kind| kind.is_of_core_level() && !idle.contains(kind)) {
         let place = if *kind == FaultKind::PowerLoss { "" } else { "leader" };
-        let strength = if kind.strengths().is_some() { "by 300" } else { "" };
+        let strength = match kind.strengths() {
+            Some(_) if kind.is_fatal_on_disk() => "by 3",
+            Some(_) => "by 300",
+            None => "",
+        };
         let (duration, end) = match kind {
             _ if kind.is_instant() => ("", "'sleep 1s'"),
             _ if kind.can_end_early() && *kind != FaultKind::Restart => ("", "{ after = '2s', do = 'heal it' }"),

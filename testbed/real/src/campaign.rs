@@ -24,7 +24,7 @@ pub fn in_parallel<J: Send, R: Send>(
     let jobs = Mutex::new(jobs);
     let is_over = AtomicBool::new(false);
     let next = || if is_over.load(Relaxed) { None } else { jobs.lock().expect("nobody panics with it").next() };
-    // A worker goes on only when its result has been taken, which may end the campaign.
+    // A worker continues only when its result has been taken, which may end the campaign.
     let (sender, results) = mpsc::channel::<(R, mpsc::Sender<()>)>();
     let worker = |sender: mpsc::Sender<_>| {
         let mut runner = Runner::new().map_err(|error| UsageError(error.to_string()))?;

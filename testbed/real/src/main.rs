@@ -158,9 +158,8 @@ fn run(args: &RealArgs) -> Result<u8, UsageError> {
 }
 
 fn run_shrinker(args: &RealArgs, known: &Known) -> Result<u8, UsageError> {
-    let (Some(directory), [program]) = (&args.shrink, &args.server[..]) else {
-        return Err(UsageError("--shrink takes one --server".into()));
-    };
+    let directory = args.shrink.as_ref().expect("clap requires it without a scenario");
+    let [program] = &args.server[..] else { return Err(UsageError("--shrink takes one --server".into())) };
     let time = args.for_time.unwrap_or(Duration::from_secs(600));
     let shrunk = shrink::shrink(directory, &args.target(program), known, args.jobs.into(), time)?;
     let _ = writeln!(io::stdout(), "{}", if args.json { shrunk.json() } else { shrunk.to_string() });

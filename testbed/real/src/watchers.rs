@@ -34,3 +34,37 @@ impl Debts {
         self.0.as_mut()?.finish(now).err()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use detcd_core::proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
+    use detcd_core::proto::mvccpb::{Event, KeyValue};
+    use detcd_sim::history::{ClientId, WatcherId};
+
+    use super::*;
+
+    #[test]
+    fn an_open_watcher_is_owed_each_event_until_it_has_received_it() {
+        let watcher = WatcherId(1);
+        let kv = KeyValue { key: "a".into(), create_revision: 2, mod_revision: 2, version: 1, ..Default::default() };
+        let events = vec![Event { kv: Some(kv), ..Default::default() }];
+        let receive = |revision, response| {
+            let header = Some(ResponseHeader { revision, ..Default::default() });
+            HistoryEvent::WatchReceive { watcher, response: WatchResponse { header, ..response } }
+        };
+        let request = WatchCreateRequest { key: "a".into(), ..Default::default() };
+        let history = [
+            HistoryEvent::WatchOpen { watcher, client: ClientId(1), request },
+            receive(1, WatchResponse { created: true, ..Default::default() }),
+            HistoryEvent::Revision { revision: 2, events: events.clone().into() },
+            receive(2, WatchResponse { events, ..Default::default() }),
+        ];
+        let mut debts = Debts::new(false);
+        let owed = history.map(|event| {
+            debts.take(1, &event);
+            debts.first(2).map(|violation| violation.detail)
+        });
+        let lacks = |what| Some(format!("watcher 1 did not get {what}"));
+        assert_eq!(owed, [lacks("its created response"), None, lacks("revision 2"), None]);
+    }
+}

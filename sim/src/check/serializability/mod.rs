@@ -315,7 +315,7 @@ impl Serializability {
             return Ok(());
         }
         self.ownership.add_revision(self.seq, lease.is_some());
-        // A wrong read must not keep the write from claiming its revision, because the check may go on.
+        // A wrong read must not keep the write from claiming its revision, because the check may continue.
         let mut verdict = Ok(());
         for deferred in self.deferred.remove(&revision).unwrap_or_default() {
             let judged = self.judge(deferred.op, deferred.operation, &deferred.response, revision);

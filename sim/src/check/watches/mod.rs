@@ -164,7 +164,7 @@ pub struct Watches {
     waiting: SortedSet<WatcherId>,
     /// Those of them that have ended meanwhile.
     ended: SortedSet<WatcherId>,
-    /// The watchers that have broken a rule. If the check goes on, their responses are ignored.
+    /// The watchers that have broken a rule. If the check continues, their responses are ignored.
     failed: SortedSet<WatcherId>,
     compactions_open: SortedMap<OpId, Revision>,
     compacted_certain: Revision,

@@ -6,7 +6,8 @@ use crate::scenario::Scenario;
 const HEAD: &str = "name = 'x'\nwhy = ''\nnodes = 3\n";
 
 /// Uses every section and field of the table, and so fits no level.
-const EVERYTHING: &str = "swarm = true\nreleases = {}\nserver = {}\nclock = {}\narchive = {}
+const EVERYTHING: &str = "swarm = true\nreleases = {}\nserver = {}\nclock = {}\narchive = {}\nreal = {}
+    disk.crash_keeps_permille = 1\ndisk.crash_tears_permille = 1\ndisk.pages_permille = 1\nusers.token_ttl_ms = 1
     phases.minority_left_behind_permille = 1\nusers.guests_permille = 1\ndisk.damaged_members_max = 1
     disk.intact_quorum_until_ms = 1\nphases.short_runs_permille = 1
     members = { late_start_ms = 1, old_members = 1, old_version = 3, upgrade_after_ms = 1, hold_permille = 1 }
@@ -63,9 +64,10 @@ fn a_level_rejects_what_it_cannot_do() {
 
 #[test]
 fn real_servers_name_the_sections_and_fields_that_they_leave_out() {
-    let expected = "[archive] [clock] [disk] [members] [users] [workload.locks] expect.marks knobs.quota_bytes \
-        network.duplicate_permille network.snapshot_scale phases.minority_left_behind_permille workload.mix.admin \
-        workload.mix.alarm workload.mix.hash workload.short_deadlines_permille workload.startup_probes_permille";
+    let expected = "[archive] [clock] [members] [workload.locks] disk.crash_keeps_permille disk.crash_tears_permille \
+        disk.damaged_members_max disk.intact_quorum_until_ms disk.pages_permille expect.marks knobs.quota_bytes \
+        network.duplicate_permille network.snapshot_scale phases.minority_left_behind_permille users.token_ttl_ms \
+        workload.mix.alarm workload.short_deadlines_permille workload.startup_probes_permille";
     assert_eq!(names(Level::Real, EVERYTHING).join(" "), expected);
 }
 

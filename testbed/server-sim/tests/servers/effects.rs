@@ -83,6 +83,7 @@ fn felt(kind: FaultKind, is_inert: bool) -> String {
         ConnectionReset | ConnectionStall | HalfClose | ConnectionVanish => "place = 'leader', strength = 1_000",
         SlowDns => "place = 'all members', strength = 2_000",
         WrongDns => "place = 'all members'",
+        KillAtWrite | KillAtFsync => "place = 'leader', strength = 2",
         LeaderChange => "place = 'follower'",
         Split | Bridge | Ring | PowerLoss | LeaseExpiry | FastForward | ProgramPause | ProgramCrash => "place = 'any'",
         _ => "place = 'leader'",

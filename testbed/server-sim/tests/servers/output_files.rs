@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// The flags that name a file which is only read.
-const INPUTS: [&str; 5] = ["--cacert", "--cert", "--key", "--patch", "--private-key"];
+const INPUTS: [&str; 7] = ["--known", "--shrink", "--cacert", "--cert", "--key", "--patch", "--private-key"];
 
 fn run(program: &Path, directory: &Path, arguments: &[&str]) -> (Option<i32>, String) {
     let output = Command::new(program).args(arguments).current_dir(directory).output().expect("it starts");

@@ -91,7 +91,7 @@ fn a_common_name_is_a_user_unless_there_is_a_token() {
         assert!(response.contains("400 Bad Request") && response.contains("CommonName of client"), "{response}");
         let is_logged =
             |line: &str| ["audit: refused", r#""root""#, "/v3/auth/user/list"].iter().all(|it| line.contains(it));
-        assert!(cluster.members()[0].log().lines().any(is_logged));
+        wait_for("the audit line", || cluster.members()[0].log().lines().any(is_logged));
     }
 }
 
