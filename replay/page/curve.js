@@ -2,7 +2,7 @@
 
 /** @import { Run } from "./run.js" */
 import { byId, link } from "./panes.js";
-import { decisiveEvent, leading, where } from "./run.js";
+import { clock, decisiveEvent, exact, leading, where } from "./run.js";
 
 const PLOT = { left: 38, width: 294, bottom: 120, height: 112 };
 
@@ -27,11 +27,11 @@ export function showCurve(run) {
   const axes = Object.entries({ start: 0, middle: 0.5, end: 1 }).flatMap(([anchor, share]) => [
     shape("line", { x1: x(0), x2: x(1), y1: y(share), y2: y(share) }),
     shape("text", { x: x(0) - 6, y: y(share) + 3, "text-anchor": "end" }, `${share * 100} %`),
-    shape("text", { x: x(share), y: y(0) + 15, "text-anchor": anchor }, `${Math.round((share * end) / 1e6)} ms`),
+    shape("text", { x: x(share), y: y(0) + 15, "text-anchor": anchor }, clock(run, Math.round((share * end) / 1e6) * 1000)),
   ]);
   const dots = points.map(({ at_ns, failed }) => {
     const before = leading(run.at, (us) => us * 1000 < at_ns) - 1;
-    const title = shape("title", {}, `${failed} of ${runs} fail after ${(at_ns / 1e6).toFixed(3)} ms`);
+    const title = shape("title", {}, `${failed} of ${runs} fail after ${exact(run, at_ns / 1000)}`);
     return shape("circle", { cx: x(at_ns / end), cy: y(failed / runs), r: 3, "data-event": before }, title);
   });
   const line = shape("polyline", { points: points.map((it) => [x(it.at_ns / end), y(it.failed / runs)]).join(" ") });

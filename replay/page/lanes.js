@@ -1,7 +1,7 @@
 // Draws the timeline on a canvas, with lanes for the faults, each member and the clients.
 
 /** @import { Run, Span } from "./run.js" */
-import { gaps, leading } from "./run.js";
+import { clock, gaps, leading } from "./run.js";
 
 const [LEFT, AXIS, BAR, LANE] = [76, 20, 16, 54];
 /** Messages are not drawn if more events than this are visible, because they would blur together. */
@@ -39,7 +39,7 @@ export class Lanes {
     this.selected = this.from = this.span = this.width = 0;
     const of = (/** @type {RegExp} */ kinds) => run.operations.filter((span) => kinds.test(span.kind));
     const faults = packed(run.faults, 5);
-    const clients = [packed(of(/way/), 2), packed(of(/answered|refused|unknown/), 6), packed(of(/watcher/), 2)].flat();
+    const clients = [packed(of(/way/), 2), packed(of(/answered|failed|unknown/), 6), packed(of(/watcher/), 2)].flat();
     // A user's program comes above the members.
     const [top, ofMembers] = [AXIS + faults.length * BAR + 4, run.members.length * LANE];
     const ofClients = Math.max(clients.length, 1) * BAR + 4;
@@ -211,11 +211,12 @@ export class Lanes {
     const least = this.time(90) - this.time(0);
     const unit = 10 ** Math.floor(Math.log10(least));
     const step = unit * ([1, 2, 5].find((times) => unit * times >= least) ?? 10);
-    for (let time = Math.ceil(this.from / step) * step; time < this.from + this.span; time += step) {
+    const { zero } = this.run;
+    for (let time = zero + Math.ceil((this.from - zero) / step) * step; time < this.from + this.span; time += step) {
       const x = LEFT + ((time - this.from) / least) * 90;
       this.colour("rule");
       this.line([x, 0, x, this.height]);
-      this.text(`${+(time / 1000).toFixed(4)} ms`, x + 4, 7);
+      this.text(clock(this.run, time), x + 4, 7);
     }
   }
 

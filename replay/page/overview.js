@@ -2,7 +2,7 @@
 
 /** @import { Run } from "./run.js" */
 import { byId } from "./panes.js";
-import { gaps } from "./run.js";
+import { clock, gaps } from "./run.js";
 
 /** A click selects this share of the run. */
 const CLICK_SHARE = 0.01;
@@ -20,10 +20,10 @@ export function showOverview(run, choose) {
   // All text in it is escaped.
   byId("overview").innerHTML = run.overview;
   shade().appendChild(document.createElement("span")).id = "selection";
-  for (const outage of byId("overview").querySelectorAll("li")) {
-    outage.tabIndex = 0;
-    outage.onclick = () => choose(Number(outage.dataset.from) / 1000, Number(outage.dataset.to) / 1000);
-    outage.onkeydown = ({ key }) => void (key === "Enter" && outage.click());
+  for (const incident of byId("overview").querySelectorAll("li")) {
+    incident.tabIndex = 0;
+    incident.onclick = () => choose(Number(incident.dataset.from) / 1000, Number(incident.dataset.to) / 1000);
+    incident.onkeydown = ({ key }) => void (key === "Enter" && incident.click());
   }
   const chart = /** @type {HTMLElement} */ (shade().parentElement);
   const time = (/** @type {PointerEvent} */ { clientX }) => {
@@ -60,6 +60,7 @@ export function markInterval(run, from, to) {
   const last = run.at[run.at.length - 1];
   const isCutOff = run.isPart && to > last + (to - from) / 10;
   byId("omitted").hidden = !isCutOff && !gaps(run).some(([start, end]) => start < to && from < end);
-  const interval = `--from-ms ${Math.max(Math.floor(from / 1000), 0)} --to-ms ${Math.ceil(to / 1000)}`;
+  const since = clock(run, Math.max(Math.floor(from / 1000), 0) * 1000);
+  const interval = `--since ${since} --until ${clock(run, Math.ceil(to / 1000) * 1000)}`;
   byId("interval").textContent = run.command && `${run.command} ${interval} --html interval.html`;
 }

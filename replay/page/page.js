@@ -108,8 +108,8 @@ const legend = {
   unsynced: "log not fsynced",
   disk: "disk I/O",
   answered: "succeeded",
-  refused: "failed",
-  unknown: "outcome unknown",
+  failed: "failed",
+  unknown: "indeterminate",
 };
 for (const [colour, means] of Object.entries(legend)) {
   byId("legend").appendChild(make("i", "")).style.background = `var(--${colour})`;

@@ -1,7 +1,7 @@
 // Renders the report's text panes. Clicking an element that has `data-event` selects that event.
 
 /** @import { Run } from "./run.js" */
-import { cellsAfter, decisiveEvent, leading, when, where } from "./run.js";
+import { cellsAfter, clock, decisiveEvent, exact, leading, when, where } from "./run.js";
 
 const [ROW, KEYS_MAX] = [20, 100];
 
@@ -35,7 +35,7 @@ function fact([heading, text, origin, event]) {
 /** @param {Run} run */
 export function showVerdict(run) {
   const { ending, program } = run;
-  const verdict = ending ? `${ending.checker} violated at ${Math.floor(ending.at_ns / 1000) / 1000} ms` : run.said;
+  const verdict = ending ? `${ending.checker} violated at ${exact(run, ending.at_ns / 1000)}` : run.said;
   document.title = (program && run.headline) ?? verdict;
   const isExcess = ending?.checker === "expect";
   // The facts have the violation's message.
@@ -58,44 +58,41 @@ export function showVerdict(run) {
   byId("command").textContent = `$ ${program?.command}`;
   byId("output").textContent = program?.output ?? "";
   byId("output").scrollTop = byId("output").scrollHeight;
-  byId("about-story").textContent = program ? "What the faults did to your program, the likeliest cause first" : "What happened";
+  const about = run.causes ? "What the members did" : "What happened";
+  byId("about-story").textContent = program ? "What the faults did to your program, the likeliest cause first" : about;
   byId("notes").replaceChildren(...(program?.notes ?? []).map((note) => make("p", "", note)));
   const isKey = (/** @type {number} */ event) =>
     event === decisiveEvent(run) || run.facts.some((fact) => fact[3] === event);
-  const rows = run.story.map(([event, members, text, part]) => {
+  const row = (/** @type {Run["story"][number]} */ [event, members, text, part]) => {
     // A line about a program has its own times.
     const cells = program && members === "--" ? ["", "", text] : [when(run, event), members.replaceAll(",", " "), text];
     const spans = cells.map((cell, column) => make("span", column ? "" : "faint", cell));
     return leadingTo(event, make("button", `link ${part}${isKey(event) ? " key" : ""}`, ...spans));
-  });
-  byId("story").replaceChildren(...rows);
+  };
+  byId("story").replaceChildren(...run.story.map(row));
+  byId("cause").hidden = !run.causes;
+  byId("about-causes").textContent = run.causes?.heading ?? "";
+  byId("settings").textContent = run.causes?.settings.join(", ") ?? "";
+  byId("causes").replaceChildren(...(run.causes?.rows ?? []).map(row));
 }
 
 /** @param {Run} run @param {(startMs: number, durationMs: number) => void} choose  Gets the fault that is clicked. */
-export function showImpact({ impact, knobs, ending, program }, choose) {
+export function showImpact(run, choose) {
+  const { impact, figures, knobs, ending, program } = run;
   /** @type {(tag: string, ...cells: (string | number)[]) => HTMLElement} */
   const row = (tag, ...cells) => make("tr", "", ...cells.map((cell) => make(tag, "", `${cell}`)));
   // The members see only a part of a program's latencies and errors.
   byId("impact").hidden = !!program && ending?.checker !== "expect";
-  byId("outages").textContent =
-    `Impact on clients: no write for up to ${impact.write_outage_ms} ms, no read for up to ` +
-    `${impact.read_outage_ms} ms; ${impact.failed} operations failed, ${impact.indeterminate} indeterminate, ` +
-    `${impact.unsent} never sent; leases lost: ${impact.leases_lost}`;
-  const latencies = { writes: impact.write_latency_us, reads: impact.read_latency_us, watches: impact.watch_lag_us };
-  byId("latencies").replaceChildren(
-    row("th", "latency, ms", "p50", "p90", "p99", "max"),
-    ...Object.entries(latencies).map(([name, { p50, p90, p99, max }]) =>
-      row("td", name, ...[p50, p90, p99, max].map((us) => (max ? (Math.floor(us / 100) / 10).toFixed(1) : "–"))),
-    ),
-  );
+  byId("operations").textContent = `Operations: ${figures[0][1]}`;
+  byId("figures").replaceChildren(...figures.slice(1).map((cells) => row("td", ...cells)));
   byId("knobs").textContent = knobs;
   const faultRow = (/** @type {Run["impact"]["faults"][number]} */ it) => {
-    const times = [`${(it.start_ms - impact.warmup_ms) / 1000}s`, it.start_ms, it.duration_ms];
-    const cells = row("td", `${it.kind} ${it.machine ?? ""}`, ...times, it.write_outage_ms, it.read_outage_ms);
+    const outages = it.had_no_effect ? ["no effect", ""] : [it.write_outage_ms, it.read_outage_ms];
+    const cells = row("td", it.label, clock(run, it.start_ms * 1000), it.duration_ms, ...outages);
     return Object.assign(cells, { className: "choice", onclick: () => choose(it.start_ms, it.duration_ms) });
   };
   byId("by-fault").replaceChildren(
-    row("th", "fault, worst first", "at", "start, ms", "duration, ms", "write outage, ms", "read outage, ms"),
+    row("th", "fault, worst first", "at", "duration, ms", "write outage, ms", "read outage, ms"),
     ...impact.faults.map(faultRow),
   );
 }

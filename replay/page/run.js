@@ -3,11 +3,9 @@
 /**
  * @typedef {{from: number, to: number | null, label: string, kind: string, cut?: [number, number][]}} Span
  * @typedef {{name: string, changes: [number, string][]}} Member  With its cells after each event that changed them.
- * @typedef {{p50: number, p90: number, p99: number, max: number}} Percentiles
- * @typedef {{write_outage_ms: number, read_outage_ms: number}} Outages
- * @typedef {Outages & {kind: string, machine: string | null, start_ms: number, duration_ms: number}} FaultImpact
- * @typedef {Record<"write_latency_us" | "read_latency_us" | "watch_lag_us", Percentiles>} Latencies
- * @typedef {Record<"failed" | "indeterminate" | "unsent" | "leases_lost", number>} Losses
+ * @typedef {Record<"start_ms" | "duration_ms" | "write_outage_ms" | "read_outage_ms", number>} Times
+ * @typedef {Times & {label: string, had_no_effect?: boolean}} FaultImpact
+ * @typedef {[number, string, string, string]} Row  Its event, members, text and part.
  * @typedef {{runs: number, points: {at_ns: number, failed: number}[], event: number | null, conclusion: string}} Curve
  * @typedef {object} Run
  * @property {string} title
@@ -16,16 +14,19 @@
  * @property {{command: string, output: string, notes: string[]} | null} program  If a user's program was tested.
  * @property {string} scenario
  * @property {string | null} knobs
- * @property {Outages & Latencies & Losses & {faults: FaultImpact[], warmup_ms: number}} impact
+ * @property {{faults: FaultImpact[]}} impact
+ * @property {[string, string][]} figures  The label and the text of each, as the terminal has them.
+ * @property {number} zero  The end of the warm-up, from which all times are shown; in microseconds.
  * @property {{checker: string, kind: string, detail: string, at_ns: number} | null} ending
  * @property {string} overview  As HTML.
- * @property {[number, number] | null} focus  What exceeds a bound, or else the worst outage; in nanoseconds.
+ * @property {[number, number] | null} focus  What exceeds a bound, or else the largest incident; in nanoseconds.
  * @property {boolean} isPart  Whether only an interval was requested.
  * @property {string | null} command  What writes another report of this run.
  * @property {string} invariant
  * @property {[string, string, string, number | null][]} facts  Heading, text, origin and event of each.
  * @property {string | null} headline  The message of the violation, with short IDs.
- * @property {[number, string, string, string][]} story  The event, members, text and part of each row.
+ * @property {{heading: string, settings: string[], rows: Row[]} | null} causes  All that a shrunk run consists of.
+ * @property {Row[]} story
  * @property {Curve | null} curve  As `bisect --json` prints it.
  * @property {number[]} way  The data path.
  * @property {number[]} outline
@@ -61,8 +62,14 @@ export const leading = (all, isSo) => {
 export const cellsAfter = ({ changes }, event) =>
   changes[leading(changes, ([at]) => at <= event) - 1]?.[1].split(" ") ?? [];
 
+/** Formats microseconds of the run without trailing zeros. @type {(run: Run, us: number) => string} */
+export const clock = (run, us) => `${+((us - run.zero) / 1e6).toFixed(6)}s`;
+
+/** Formats them with all digits. @type {(run: Run, us: number) => string} */
+export const exact = (run, us) => `${((Math.floor(us) - run.zero) / 1e6).toFixed(6)}s`;
+
 /** @type {(run: Run, event: number) => string} */
-export const when = (run, event) => `${(run.at[event] / 1000).toFixed(3)} ms`;
+export const when = (run, event) => exact(run, run.at[event]);
 
 /** @type {(run: Run, event: number) => string} */
 export const where = (run, event) => run.members[run.lane[event] ?? -1]?.name ?? "--";

@@ -10,6 +10,7 @@ use detcd_scenarios::cli::args::{parse_duration, parse_jobs, parse_ms};
 use detcd_scenarios::extension::program_prefix;
 use detcd_sim::facts::KINDS;
 use detcd_sim::machine::MachineId;
+use detcd_sim::zero::{ScenarioTime, Zero};
 
 use crate::short_ids::Id;
 use crate::subjects::Subject;
@@ -36,20 +37,20 @@ pub enum Command {
     /// Search for the smallest run that violates the same invariant, and save it as a failure file and a scenario
     #[command(after_help = "Example:\n  detcd-replay shrink target/failures/ignored-fsync-1.json --for 30s")]
     Shrink(ShrinkArgs),
-    /// Summarize a failure: the violated invariant, the step that violated it, and the events that led to it
+    /// Summarize a failure by its shrunk run: the violated invariant, the steps that cause it, and what the members did
     #[command(after_help = "Example:\n  detcd-replay explain ignored-fsync:1")]
-    Explain(ViewArgs),
+    Explain(ExplainArgs),
     /// Write a self-contained HTML report of a run; for a failure it has both the shrunk and the full run
     #[command(after_help = "Example:\n  detcd-replay report ignored-fsync:1 --html report.html")]
     Report(ReportArgs),
     /// Print the events of a run, one per line
-    #[command(after_help = "Example:\n  detcd-replay trace calm:1 --from-ms 2000 --to-ms 2050")]
+    #[command(after_help = "Example:\n  detcd-replay trace calm:1 --since 0s --until 50ms")]
     Trace(TraceArgs),
     /// Step forwards and backwards through a run in an interactive terminal view
     #[command(after_help = "Example:\n  detcd-replay tui ignored-fsync:1")]
     Tui(ViewArgs),
     /// Print each member's Raft state, the active faults and the keys at a given time
-    #[command(after_help = "Example:\n  detcd-replay state leader-partition:1 --at-ms 9000")]
+    #[command(after_help = "Example:\n  detcd-replay state leader-partition:1 --at 7s")]
     State(StateArgs),
     /// Find the latest fault, operation or message whose removal makes the run pass, and show where the runs diverge
     #[command(after_help = "Example:\n  detcd-replay diff target/failures/ignored-fsync-1.json")]
@@ -65,13 +66,37 @@ impl Command {
         match self {
             Command::Shrink(ShrinkArgs { file, .. }) | Command::Bisect(BisectArgs { file, .. }) => file,
             Command::Run(which)
-            | Command::Explain(ViewArgs { which, .. })
+            | Command::Explain(ExplainArgs { view: ViewArgs { which, .. }, .. })
             | Command::Report(ReportArgs { view: ViewArgs { which, .. }, .. })
             | Command::Trace(TraceArgs { which, .. })
             | Command::Tui(ViewArgs { which, .. })
             | Command::State(StateArgs { which, .. })
             | Command::Diff(DiffArgs { which, .. }) => &which.what,
         }
+    }
+
+    /// Converts each time of the scenario into the flag that has it in milliseconds of the run. `zero` is called only
+    /// if there is such a time.
+    pub(crate) fn convert_times<E>(&mut self, zero: impl FnOnce() -> Result<Zero, E>) -> Result<(), E> {
+        let (which, mut times) = match self {
+            Command::Shrink(_) | Command::Bisect(_) => return Ok(()),
+            Command::Run(which) | Command::Diff(DiffArgs { which, .. }) => (which, Vec::new()),
+            Command::Explain(ExplainArgs { view, .. }) | Command::Tui(view) => {
+                (&mut view.which, vec![(view.until, &mut view.to_ms)])
+            }
+            Command::Report(ReportArgs { view, since, from_ms, .. }) => {
+                (&mut view.which, vec![(*since, from_ms), (view.until, &mut view.to_ms)])
+            }
+            Command::Trace(it) => (&mut it.which, vec![(it.since, &mut it.from_ms), (it.until, &mut it.to_ms)]),
+            Command::State(it) => (&mut it.which, vec![(it.at, &mut it.at_ms)]),
+        };
+        times.push((which.branch_at, &mut which.from));
+        let times = Vec::from_iter(times.into_iter().filter_map(|(time, ms)| Some((time?, ms))));
+        if !times.is_empty() {
+            let zero = zero()?;
+            times.into_iter().for_each(|(time, ms)| *ms = Some(zero.run_ms(time)));
+        }
+        Ok(())
     }
 }
 
@@ -82,14 +107,17 @@ pub struct RunSelector {
     /// `detcd --record`, or a directory that holds one such directory per member
     #[arg(value_name = "FILE")]
     pub what: PathBuf,
-    /// Virtual time, in milliseconds, at which --reseed takes effect; the run is unchanged before it
+    /// Time of the scenario, such as 3.4s, at which --reseed takes effect; the run is unchanged before it
+    #[arg(long, value_name = "TIME", requires = "reseed", group = "branch", allow_hyphen_values = true)]
+    pub branch_at: Option<ScenarioTime>,
+    /// Like --branch-at, but in milliseconds from the start of the run, as in JSON
     #[arg(long, value_name = "MS", value_parser = parse_ms, requires = "reseed", allow_hyphen_values = true)]
-    #[arg(visible_alias = "reseed-at")]
+    #[arg(visible_alias = "reseed-at", group = "branch", hide_short_help = true)]
     pub from: Option<u64>,
-    /// Seed for network, disk and crash randomness after --from. `run` also accepts a range A..B, runs each seed in it,
-    /// and counts how many fail
+    /// Seed for network, disk and crash randomness after --branch-at. `run` also accepts a range A..B, runs each seed
+    /// in it, and counts how many fail
     #[arg(long = "reseed", visible_alias = "weather", value_name = "N", value_parser = parse_reseed)]
-    #[arg(requires = "from", allow_hyphen_values = true)]
+    #[arg(requires = "branch", allow_hyphen_values = true)]
     pub reseed: Option<SeedRange>,
     /// PEM file with the X25519 private key that decrypts an encrypted recording
     #[arg(long, value_name = "FILE")]
@@ -115,15 +143,34 @@ fn parse_reseed(text: &str) -> Result<SeedRange, &'static str> {
     one.or(parse_seeds(text).ok()).ok_or("expected a seed such as 7, or a range of seeds such as 0..100")
 }
 
-/// Arguments of `explain` and `tui`, and part of those of `report`.
+/// Arguments of `tui`, and part of those of `explain` and `report`.
 #[derive(Args, Debug)]
 pub struct ViewArgs {
     /// The run to show.
     #[command(flatten)]
     pub which: RunSelector,
-    /// Show the run up to this time instead of up to the violation; at most the last 300,000 events are shown
-    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
+    /// Show the run up to this time of the scenario, such as 3.4s, instead of up to the violation; at most the last
+    /// 300,000 events are shown
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "to_ms")]
+    pub until: Option<ScenarioTime>,
+    /// Like --until, but in milliseconds from the start of the run, as in JSON
+    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true, hide_short_help = true)]
     pub to_ms: Option<u64>,
+}
+
+/// Arguments of `detcd-replay explain`.
+#[derive(Args, Debug)]
+pub struct ExplainArgs {
+    /// The run to explain, and up to which time.
+    #[command(flatten)]
+    pub view: ViewArgs,
+    /// Time limit for shrinking the failure. If NAME.shrunk.json exists next to NAME.json, it is used instead
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    #[arg(conflicts_with_all = ["until", "to_ms", "branch"])]
+    pub for_time: Duration,
+    /// Do not shrink; explain the given run
+    #[arg(long, conflicts_with = "for_time")]
+    pub no_shrink: bool,
 }
 
 /// What `detcd-replay diff` may remove from a failing run to make it pass.
@@ -157,13 +204,16 @@ pub struct ReportArgs {
     /// HTML file to write; an existing file is overwritten only if it is an earlier report
     #[arg(long, value_name = "OUT")]
     pub html: PathBuf,
-    /// Keep the events from this time on, up to --to-ms and at most 300,000, instead of those around the violation and
-    /// the worst outages
-    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
+    /// Keep the events from this time of the scenario on, up to --until and at most 300,000, instead of those around
+    /// the violation and the largest incidents
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "from_ms")]
+    pub since: Option<ScenarioTime>,
+    /// Like --since, but in milliseconds from the start of the run, as in JSON
+    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true, hide_short_help = true)]
     pub from_ms: Option<u64>,
     /// Time limit for shrinking the failure. If NAME.shrunk.json exists next to NAME.json, it is used instead
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
-    #[arg(conflicts_with_all = ["from_ms", "to_ms", "from"])]
+    #[arg(conflicts_with_all = ["since", "until", "from_ms", "to_ms", "branch"])]
     pub for_time: Duration,
     /// Do not shrink; report only the given run
     #[arg(long, conflicts_with = "for_time")]
@@ -200,9 +250,14 @@ pub struct StateArgs {
     /// The run to inspect.
     #[command(flatten)]
     pub which: RunSelector,
-    /// Print the state at the end of this millisecond of the run
-    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
-    pub at_ms: u64,
+    /// Print the state at this time of the scenario, such as 3.4s, or -1s in the warm-up; that is at the end of its
+    /// millisecond
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "at_ms")]
+    #[arg(required_unless_present = "at_ms")]
+    pub at: Option<ScenarioTime>,
+    /// Like --at, but in milliseconds from the start of the run, as in JSON
+    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true, hide_short_help = true)]
+    pub at_ms: Option<u64>,
 }
 
 /// Arguments of `detcd-replay shrink`.
@@ -235,11 +290,17 @@ pub struct TraceArgs {
     /// The run to trace.
     #[command(flatten)]
     pub which: RunSelector,
-    /// Omit events before this virtual time, in milliseconds
-    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
+    /// Omit events before this time of the scenario, such as 3.4s, or -1s in the warm-up
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "from_ms")]
+    pub since: Option<ScenarioTime>,
+    /// Like --since, but in milliseconds from the start of the run, as in JSON
+    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true, hide_short_help = true)]
     pub from_ms: Option<u64>,
-    /// Omit events after this virtual time, in milliseconds
-    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
+    /// Omit events after this time of the scenario
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "to_ms")]
+    pub until: Option<ScenarioTime>,
+    /// Like --until, but in milliseconds from the start of the run, as in JSON
+    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true, hide_short_help = true)]
     pub to_ms: Option<u64>,
     /// Show only events on this machine, such as m2 (or just 2)
     #[arg(long, value_name = "M", allow_hyphen_values = true)]

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use detcd_scenarios::interrupt;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::sorted::SortedMap;
+use detcd_sim::zero::Zero;
 use serde_json::{Value, json};
 
 use crate::args::{BisectArgs, RunSelector};
@@ -33,6 +34,7 @@ pub(crate) struct Curve {
     is_finished: bool,
     /// Whether omitted events lie between the first two times.
     is_truncated: bool,
+    zero: Zero,
 }
 
 impl Curve {
@@ -50,7 +52,7 @@ impl Curve {
             let failures = reseed::failures(run, at, 0..runs, &is_over)?;
             Some(failures.values().filter(|it| it.checker == ending.checker).count() as u64)
         });
-        Some(Curve { is_truncated: timeline.is_truncated, ..curve })
+        Some(Curve { is_truncated: timeline.is_truncated, zero: timeline.zero, ..curve })
     }
 
     /// Returns whether a point was measured. The last point is known without a run.
@@ -70,8 +72,8 @@ impl Curve {
     /// Bisects the largest rise until it is narrowed down to one event, and then fills the gaps in the curve.
     fn search(times: Vec<u64>, runs: u64, failures: impl Fn(u64) -> Option<u64>) -> Curve {
         // Reseeding after the violation changes nothing, so all runs fail at the last point.
-        let mut curve =
-            Curve { runs, failed: [(times.len() - 1, runs)].into(), times, is_finished: false, is_truncated: false };
+        let failed = [(times.len() - 1, runs)].into();
+        let mut curve = Curve { runs, failed, times, is_finished: false, is_truncated: false, zero: Zero::default() };
         while let Some(point) = curve.next_point() {
             let Some(failed) = failures(curve.times[point]) else { return curve };
             curve.failed.insert(point, failed);
@@ -116,9 +118,8 @@ impl Curve {
         Some(format!(" That event's {what} takes {:.1} ms.", (last.at - event.at) as f64 / 1e6))
     }
 
-    fn ms(&self, point: usize) -> String {
-        let us = self.times[point].saturating_sub(1) / 1_000;
-        format!("{}.{:03}", us / 1_000, us % 1_000)
+    fn time(&self, point: usize) -> String {
+        self.zero.exact(self.times[point].saturating_sub(1))
     }
 
     fn conclusion(&self) -> String {
@@ -131,9 +132,9 @@ impl Curve {
                 Some(start) => format!("No single event decides it: failures rise gradually from {start} %."),
             };
         };
-        let when = if self.is_one_moment(from, to) { "at".into() } else { format!("between {} and", self.ms(from)) };
+        let when = if self.is_one_moment(from, to) { "at".into() } else { format!("between {} and", self.time(from)) };
         let (before, after) = (self.percent(from), self.percent(to));
-        format!("Decided {when} {} ms, where failures jump from {before} % to {after} %.", self.ms(to))
+        format!("Decided {when} {}, where failures jump from {before} % to {after} %.", self.time(to))
     }
 
     pub fn json(&self, timeline: &Timeline) -> Value {
@@ -149,10 +150,10 @@ impl Curve {
         let mut text = format!("{}\n\n reseeded after  failures in {} runs\n", timeline.said, self.runs);
         for (point, failed) in self.points() {
             let bar = "#".repeat((failed * BAR_WIDTH).div_ceil(self.runs) as usize);
-            text.extend([format!("{:>12} ms  {:>3} % {bar}", self.ms(*point), self.percent(*point)).trim_end(), "\n"]);
+            text.extend([format!("{:>15}  {:>3} % {bar}", self.time(*point), self.percent(*point)).trim_end(), "\n"]);
         }
         text += &format!("\n{}{}\n", self.conclusion(), self.slowest_effect(timeline).unwrap_or_default());
-        text.extend(self.decisive_event(timeline).map(|event| text_of(&timeline.lines[event]) + "\n"));
+        text.extend(self.decisive_event(timeline).map(|event| text_of(&timeline.lines[event], self.zero) + "\n"));
         text + if self.is_finished { "" } else { "stopped early; --for allows more time" }
     }
 }

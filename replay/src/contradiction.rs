@@ -5,7 +5,7 @@ use std::fmt;
 use detcd_core::Note;
 use detcd_sim::check::{Finding, Source, Subject};
 use detcd_sim::facts::Io;
-use detcd_sim::history::{HistoryEvent, MS};
+use detcd_sim::history::HistoryEvent;
 use detcd_sim::report::TraceLine;
 
 use crate::timeline::Timeline;
@@ -27,33 +27,12 @@ impl fmt::Display for Fact {
     }
 }
 
-/// What members say in a trace when they detect a fault themselves.
-const DIAGNOSES: [&str; 3] = ["finds that ", "halts: ", "refuses to "];
-
-/// Returns the last event in which a member that the finding names has detected a fault, and what it said. A finding
-/// that names none takes any member's.
-pub(crate) fn diagnosis(timeline: &Timeline) -> Option<(usize, &str)> {
-    let subjects = &timeline.finding.subjects;
-    let names_nobody = !subjects.iter().any(|subject| matches!(subject, Subject::Member(_)));
-    let end = timeline.lines.partition_point(|line| line.at <= timeline.found_at);
-    timeline.lines[..end].iter().enumerate().rev().find_map(|(event, line)| {
-        let is_of_others = |note: &Note| matches!(note, Note::MembersDiffer { .. } | Note::StateDiffers { .. });
-        let machine = line.machine?;
-        if !(names_nobody || subjects.contains(&machine.into()) || line.facts.notes.iter().any(is_of_others)) {
-            return None;
-        }
-        let parts = line.text.split("VIOLATION").next()?.split("; ");
-        let mut parts = parts.map(|part| part.trim_start_matches(&format!("{machine} ")));
-        Some((event, parts.find(|part| DIAGNOSES.iter().any(|start| part.starts_with(start)))?))
-    })
-}
-
-/// Returns a member's own diagnosis, what was observed, and what contradicts that. Only the second is always there.
+/// Returns what was observed, and what contradicts that. Only the first is always there.
 pub(crate) fn facts(timeline: &Timeline, finding: &Finding) -> Vec<Fact> {
     let fact = |heading, text: &str, (origin, event): (&str, Option<usize>)| {
         let place = event.map(|event| &timeline.lines[event]).map(|line| {
             let member = line.machine.map(|machine| format!(" on {machine}")).unwrap_or_default();
-            format!("{member} at {}.{:03} ms", line.at / MS, line.at % MS / 1_000)
+            format!("{member} at {}", timeline.zero.exact(line.at))
         });
         Fact {
             heading,
@@ -73,25 +52,17 @@ pub(crate) fn facts(timeline: &Timeline, finding: &Finding) -> Vec<Fact> {
         None => ("a check after the last event", None),
     };
     let mut facts = Vec::new();
-    if let Some((event, text)) = diagnosis(timeline) {
-        let reason = DIAGNOSES.iter().fold(text, |rest, start| rest.trim_start_matches(start));
-        let member = timeline.lines[event].machine.map(|machine| machine.to_string()).unwrap_or_default();
-        if !timeline.ids.shorten(&finding.to_string()).contains(reason) {
-            facts.push(fact("Diagnosis", &format!("{member} {text}"), ("the member's own check", Some(event))));
+    let sides = timeline.sides.iter().flat_map(|sides| ["Observed", "But"].into_iter().zip(sides));
+    facts.extend(sides.map(|(heading, it)| fact(heading, &it.text, (&it.origin, it.event))));
+    // Two records say more than the digests or hashes that were compared.
+    if facts.is_empty() {
+        facts.push(fact("Observed", &finding.actual, observed));
+        if let Some(it) = &finding.expected {
+            let heading = if it.is_value() { "Expected" } else { "But" };
+            facts.push(fact(heading, &it.text, origin(lines, finding, it.source)));
         }
-    }
-    if let Some(sides) = &timeline.sides {
-        facts.extend(
-            ["Observed", "But"]
-                .into_iter()
-                .zip(sides)
-                .map(|(heading, it)| fact(heading, &it.text, (&it.origin, it.event))),
-        );
-        return facts;
-    }
-    facts.push(fact("Observed", &finding.actual, observed));
-    if let Some(it) = &finding.expected {
-        facts.push(fact(if it.is_value() { "Expected" } else { "But" }, &it.text, origin(lines, finding, it.source)));
+    } else if timeline.ending.as_ref().is_some_and(|ending| ending.checker != "replicas-agree") {
+        facts.push(fact("Noticed", &finding.to_string(), observed));
     }
     if let Some(ending) = timeline.ending.as_ref().filter(|ending| timeline.found_at < ending.at_ns) {
         facts.push(fact("Later", &ending.detail, ("the check that has ended the run", None)));

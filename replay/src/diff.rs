@@ -47,6 +47,7 @@ pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
     for (name, lines) in [("failing", &failing[common..]), ("passing", &passing[common..])] {
         let then = lines.iter().take(1).chain(lines.iter().skip(1).filter(|line| is_key_event(line))).take(SHOWN_MAX);
         page += &section(
+            timeline.zero,
             &format!("The {name} run, from the first differing event (then only clients, faults and leader changes)"),
             then,
             SHOWN_MAX,

@@ -1,5 +1,8 @@
 //! Finds the first record in which two stores differ, and how each member came to have its version.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+
 use detcd_core::api::{ReadRequest, Response, read::execute};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
@@ -7,7 +10,13 @@ use detcd_core::types::Revision;
 use detcd_core::{Note, Phase, StoreView};
 use detcd_sim::check::{Finding, Source, Subject, Topic};
 use detcd_sim::describe::terse;
+use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
+
+/// For how many indexes the members' stores are kept.
+const VIEWED_INDEXES: u64 = 2_000;
+/// The checkers that notice different states by a hash, or by the alarm or the halt of a member that compared one.
+const HASH_CHECKERS: [&str; 4] = ["hashes", "contents", "alarms", "no-halt"];
 
 /// A record in which two stores differ.
 #[derive(Debug)]
@@ -123,18 +132,41 @@ pub(crate) struct Side {
     pub event: Option<usize>,
 }
 
-/// Returns the index at which a finding of `replicas-agree` has found different states.
-pub(crate) fn index_of(finding: &Finding) -> Option<u64> {
+fn index_of(finding: &Finding) -> Option<u64> {
     finding.subjects.iter().find_map(|it| if let Subject::Index(index) = it { Some(index.0) } else { None })
 }
 
-/// Explains such a finding by the stores in `lines`, and adds the subjects of the record to it.
+/// Returns the applied indexes at which stores are needed to explain a finding. `applied` has each member's last.
+pub(crate) fn viewed(checker: &str, finding: &Finding, applied: &[u64]) -> Range<u64> {
+    let newest = applied.iter().copied().max().unwrap_or(0);
+    match index_of(finding) {
+        Some(index) if checker == "replicas-agree" => index..index + VIEWED_INDEXES,
+        _ if HASH_CHECKERS.contains(&checker) => newest.saturating_sub(VIEWED_INDEXES).max(1)..newest + 1,
+        _ => 0..0,
+    }
+}
+
+/// Explains a finding by the first record in which the stores in `lines` differ, and adds the record's subjects to it.
 pub(crate) fn sides(lines: &[TraceLine], finding: &mut Finding) -> Option<[Side; 2]> {
     let view = |event: usize| lines[event].facts.view.as_ref().map(|view| &**view.0);
     let stores =
         Vec::from_iter((0..lines.len()).filter_map(|event| Some((event, lines[event].machine?, view(event)?))));
-    let (event, accused, own) =
-        *stores.iter().rfind(|(_, machine, _)| finding.subjects.contains(&(*machine).into()))?;
+    // The members that the finding names come first. A hash may not tell which of them is wrong.
+    let mut machines = Vec::from_iter(BTreeSet::from_iter(stores.iter().map(|(_, machine, _)| *machine)));
+    machines.sort_by_key(|machine| !finding.subjects.contains(&(*machine).into()));
+    let last_of = |machine| stores.iter().rfind(|store| store.1 == machine).copied();
+    machines.into_iter().find_map(|machine| sides_of(lines, &stores, last_of(machine)?, finding))
+}
+
+/// The store of a member after the event with this index.
+type Store<'a> = (usize, MachineId, &'a StoreView);
+
+fn sides_of(
+    lines: &[TraceLine],
+    stores: &[Store<'_>],
+    (event, accused, own): Store<'_>,
+    finding: &mut Finding,
+) -> Option<[Side; 2]> {
     let named = match finding.expected.as_ref().map(|it| it.source) {
         Some(Source::Applied(machine, _)) => Some(machine),
         _ => None,
@@ -142,10 +174,11 @@ pub(crate) fn sides(lines: &[TraceLine], finding: &mut Finding) -> Option<[Side;
     let others = stores
         .iter()
         .filter(|(_, machine, view)| *machine != accused || named == Some(accused) && view.digest() != own.digest());
-    let (other_event, _, other) =
-        *others.min_by_key(|(_, machine, view)| (view.applied() != own.applied(), Some(*machine) != named))?;
+    let distance = |view: &StoreView| view.applied().0.abs_diff(own.applied().0);
+    let (other_event, _, other) = *others
+        .min_by_key(|(_, machine, view)| (distance(view), view.digest() == own.digest(), Some(*machine) != named))?;
     let Difference { texts, subjects } = first([own, other])?;
-    let index = index_of(finding)?;
+    let index = index_of(finding).unwrap_or(own.applied().0);
     let revision = subjects.iter().find_map(|it| if let Subject::Revision(at) = it { Some(*at) } else { None });
     finding.subjects.extend(subjects);
     let side = |event: usize, text: &str| {
@@ -192,7 +225,6 @@ fn provenance(lines: &[TraceLine], has_it: impl Fn(&TraceLine) -> bool) -> (Stri
 #[cfg(test)]
 mod tests {
     use detcd_core::types::LogIndex;
-    use detcd_sim::machine::MachineId;
     use detcd_sim::{RunOptions, Scenario};
 
     use super::*;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::causes::Causes;
 use crate::contradiction::{self, Fact};
 use crate::story::{self, Part, Row};
 use crate::subjects::{Subject, named_in};
@@ -85,6 +86,8 @@ pub(crate) struct Evidence {
     pub facts: Vec<Fact>,
     /// The operations, watchers and leases that the violation is about.
     pub named: BTreeSet<Subject>,
+    /// All that a shrunk or small run consists of.
+    pub causes: Option<Causes>,
     /// The most relevant steps that led to the violation, in order. They fit on a screen.
     pub story: Vec<Row>,
     /// The indexes of all events that touch the offending data.
@@ -113,19 +116,31 @@ impl Evidence {
             return Evidence { invariant, ..Evidence::default() };
         }
         let mut named = named_in(&timeline.finding);
-        let rows = story::rows(timeline, &ending.checker, &mut named);
+        let causes = if ending.checker.ends_with("drills") { None } else { Causes::of(timeline, &named) };
+        let rows = story::rows(timeline, &ending.checker, &mut named, causes.is_some());
         let story = story::summary(rows.clone());
         let own = rows.iter().filter(|row| matches!(row.part, Part::Main | Part::Routine));
         let data_path = own.chain(story.iter().filter(|row| row.part == Part::Related)).map(|row| row.event).collect();
         let facts = contradiction::facts(timeline, &timeline.finding);
-        Evidence { invariant, facts, named, story, data_path }
+        Evidence { invariant, facts, named, causes, story, data_path }
+    }
+
+    pub fn story_heading(&self) -> &'static str {
+        if self.causes.is_some() { "What the members did" } else { "What happened" }
+    }
+
+    /// Returns the causes and the story.
+    pub fn rows(&self) -> impl Iterator<Item = &Row> {
+        self.causes.iter().flat_map(|causes| &causes.rows).chain(&self.story)
     }
 
     /// Renumbers the events as [`Timeline::retain`] does.
     pub fn retain(&mut self, kept: &[usize]) {
         let new = |event: usize| kept.binary_search(&event).ok();
         self.facts.iter_mut().for_each(|fact| fact.event = fact.event.and_then(new));
-        self.story.retain_mut(|row| new(row.event).map(|event| row.event = event).is_some());
+        for rows in self.causes.iter_mut().map(|causes| &mut causes.rows).chain([&mut self.story]) {
+            rows.retain_mut(|row| new(row.event).map(|event| row.event = event).is_some());
+        }
         self.data_path = self.data_path.iter().copied().filter_map(new).collect();
     }
 }

@@ -20,6 +20,7 @@ use detcd_sim::facts::Io;
 use detcd_sim::history::{HistoryEvent, MS, Nanos};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
+use detcd_sim::zero::Zero;
 
 use crate::subjects::may_cause;
 
@@ -63,6 +64,7 @@ struct Replica {
 #[derive(Clone, Copy)]
 struct Requested {
     at: Nanos,
+    zero: Zero,
     lease: Option<i64>,
     /// Empty if it arrives.
     fate: &'static str,
@@ -70,7 +72,7 @@ struct Requested {
 
 impl fmt::Display for Requested {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "its request of {}.{:03} ms{}", self.at / MS, self.at % MS / 1_000, self.fate)
+        write!(f, "its request at {}{}", self.zero.exact(self.at), self.fate)
     }
 }
 
@@ -91,6 +93,7 @@ struct Process {
 #[derive(Default)]
 pub(crate) struct Flow {
     wanted: Wanted,
+    zero: Zero,
     /// The request of each operation, and how often it has arrived at a member.
     requests: BTreeMap<u64, (Request, u32)>,
     /// The remembered operations that are not wanted, oldest first. Wanted ones are never forgotten.
@@ -117,8 +120,8 @@ pub(crate) struct Flow {
 }
 
 impl Flow {
-    pub fn new(wanted: Wanted) -> Flow {
-        Flow { wanted, ..Flow::default() }
+    pub fn new(wanted: Wanted, zero: Zero) -> Flow {
+        Flow { wanted, zero, ..Flow::default() }
     }
 
     /// Looks ahead for the messages that are lost in flight, or sent to a member that is down. No event says that.
@@ -382,9 +385,10 @@ impl Flow {
             }
             Payload::Request(sequence, lease) => {
                 let what = if lease.is_some() { "the lease" } else { "a read index" };
+                let zero = self.zero;
                 let requested = &mut self.process(machine).requested;
                 let previous = requested.values().rfind(|it| it.lease == lease).copied();
-                requested.entry(sequence).or_insert(Requested { at, lease, fate });
+                requested.entry(sequence).or_insert(Requested { at, zero, lease, fate });
                 for op in self.waiting_for_leader(machine, lease) {
                     let forwards = &mut self.process(machine).forwards;
                     let retry = match previous {

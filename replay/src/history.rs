@@ -2,7 +2,7 @@
 //! so on.
 
 use std::fs::File;
-use std::io::{BufRead as _, Read as _};
+use std::io::{BufRead, Read as _};
 use std::path::Path;
 
 use detcd_core::api::Response;
@@ -20,6 +20,7 @@ use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
 use detcd_sim::sorted::SortedMap;
+use detcd_sim::zero::Zero;
 
 use crate::subjects::{Subject, named_in};
 
@@ -38,6 +39,18 @@ pub struct History {
     pub ending: Option<Ending>,
     /// The result of `detcd-sim check`.
     pub checked: CheckReport,
+    /// The zero of its scenario's clock.
+    pub zero: Zero,
+}
+
+fn open(path: &Path) -> Result<Reader<impl BufRead>, UsageError> {
+    let invalid = |why: String| UsageError(format!("{}: {why}", path.display()));
+    let text = File::open(path).and_then(input::decoded).map_err(|error| invalid(error.to_string()))?;
+    Reader::begin(text).map_err(|bad| invalid(bad.to_string()))
+}
+
+pub(crate) fn zero_of(path: &Path) -> Result<Zero, UsageError> {
+    Ok(Zero(open(path)?.header().warmup))
 }
 
 /// Returns whether `path` is a regular file that starts with the header of a history.
@@ -64,8 +77,8 @@ impl History {
     pub fn read(path: &Path) -> Result<History, UsageError> {
         let invalid = |why: String| UsageError(format!("{}: {why}", path.display()));
         let checked = check_path(Default::default(), path, None).map_err(invalid)?;
-        let text = File::open(path).and_then(input::decoded).map_err(|error| invalid(error.to_string()))?;
-        let reader = Reader::begin(text).map_err(|bad| invalid(bad.to_string()))?;
+        let reader = open(path)?;
+        let zero = Zero(reader.header().warmup);
         let mut trace = Trace { members: reader.header().members.clone(), ..Trace::default() };
         for member in trace.members.clone() {
             trace.push(0, (Some(member), format!("is member {member:x}"), of_kind("start")));
@@ -86,7 +99,7 @@ impl History {
         let (kind, at_ns) = (checked.verdict, checked.violated_at_ns.saturating_sub(origin));
         let violation = checked.checker.clone().zip(checked.detail.clone());
         let ending = violation.map(|(checker, detail)| Ending { kind, checker, detail, at_ns });
-        Ok(History { lines: trace.lines, ending, checked })
+        Ok(History { lines: trace.lines, ending, checked, zero })
     }
 
     /// Returns how many events it takes to show the violation.

@@ -12,7 +12,7 @@ pub(crate) struct Interval {
     pub from: usize,
     pub to: Option<usize>,
     pub label: String,
-    /// The style of the bar: `answered`, `refused`, `unknown` or `watcher`, or `way` if the violation names it. It is
+    /// The style of the bar: `answered`, `failed`, `unknown` or `watcher`, or `way` if the violation names it. It is
     /// `rule` if its end is among the omitted events.
     pub kind: &'static str,
 }
@@ -48,7 +48,7 @@ pub(crate) fn intervals(timeline: &Timeline, evidence: &Evidence) -> Vec<Interva
                 (Subject::Watcher(watcher.0), "watcher", format!("watcher {}", watcher.0))
             }
             HistoryEvent::Return { op, outcome: Outcome::Ok(_) } => (Subject::Op(op.0), "answered", String::new()),
-            HistoryEvent::Return { op, outcome: Outcome::Failed(_) } => (Subject::Op(op.0), "refused", String::new()),
+            HistoryEvent::Return { op, outcome: Outcome::Failed(_) } => (Subject::Op(op.0), "failed", String::new()),
             HistoryEvent::Return { op, .. } => (Subject::Op(op.0), "unknown", String::new()),
             HistoryEvent::WatchEnd { watcher } => (Subject::Watcher(watcher.0), "watcher", String::new()),
             _ => continue,

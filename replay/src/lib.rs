@@ -10,6 +10,7 @@
 pub mod args;
 #[doc(hidden)]
 pub mod bisect;
+mod causes;
 mod contradiction;
 #[doc(hidden)]
 pub mod diff;

@@ -9,7 +9,7 @@ use detcd_core::types::{Revision, Term};
 use detcd_core::{NodeStatus, Phase, Role};
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::describe;
-use detcd_sim::history::{HistoryEvent, MS};
+use detcd_sim::history::HistoryEvent;
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
 
@@ -155,20 +155,20 @@ impl StateHistory {
         let Some((number, kind, is_on)) = facts.fault else {
             return self.faults.extend((!facts.cut.is_empty()).then(|| cutting("minority stays partitioned")));
         };
-        let span = match (self.firsts.get(&number), machine) {
-            (Some(_), _) if !is_on => {
+        let span = match self.firsts.get(&number) {
+            Some(_) if !is_on => {
                 if let Some(last) = self.faults.iter_mut().rfind(|span| span.number == Some(number)) {
                     last.to.get_or_insert(self.events);
                 }
                 return;
             }
-            (Some(first), _) => Span { from: self.events, to: None, ..first.clone() },
+            Some(first) => Span { from: self.events, to: None, ..first.clone() },
             // Ignore the end of a fault that never started.
-            (None, _) if !is_on => return,
-            _ if kind.cuts_links() => cutting(kind.name()),
-            (None, None) => span(kind.name().into()),
-            (None, Some(at)) => {
-                Span { to: kind.is_instant().then_some(self.events), ..span(format!("{} {at}", kind.name())) }
+            None if !is_on => return,
+            None => {
+                let label =
+                    facts.fault_label.clone().unwrap_or_else(|| describe::fault(kind.name(), *machine, &facts.cut));
+                Span { to: kind.is_instant().then_some(self.events), ..span(label) }
             }
         };
         self.firsts.entry(number).or_insert_with(|| span.clone());
@@ -222,21 +222,25 @@ impl StateHistory {
     }
 }
 
-/// Replays the run up to `--at-ms`, and returns a text with the members' state, the active faults and the keys.
+/// Replays the run up to `--at`, and returns a text with the members' state, the active faults and the keys.
 ///
 /// # Errors
 /// Fails if the run cannot be loaded or replayed.
 pub fn state(args: &StateArgs) -> Result<String, UsageError> {
-    let (mut origin, end) = (Origin::of(&args.which)?, window(None, Some(args.at_ms)).end);
+    let (mut origin, end) = (Origin::of(&args.which)?, window(None, args.at_ms).end);
     if let Origin::Simulated(run) = &mut origin {
         run.options.until = Some(end);
     }
-    let (mut moments, mut last_ms, mut missing) = (StateHistory::default(), 0, 0_u64);
+    let mut moments = StateHistory::default();
+    let mut last_at = 0;
+    let mut missing = 0_u64;
     origin.play(end..end, &mut |line| {
-        (last_ms, missing) = (line.at / MS, missing.saturating_add(line.facts.missing));
+        last_at = line.at;
+        missing = missing.saturating_add(line.facts.missing);
         moments.take(line);
     })?;
-    let mut page = vec![format!("{} after event {}, at {last_ms} ms", origin.title(), moments.events)];
+    let mut page =
+        vec![format!("{} after event {}, at {}", origin.title(), moments.events, origin.zero().time(last_at))];
     page.extend((missing > 0).then(|| format!("  {missing} earlier steps are not recorded")));
     page.extend(moments.table(moments.events, false));
     page.extend(moments.keys(moments.events));

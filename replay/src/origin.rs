@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use detcd_scenarios::campaign::runner;
 use detcd_scenarios::campaign::seeds::parse_seed;
@@ -14,6 +14,7 @@ use detcd_sim::history::MS;
 use detcd_sim::impact::Impact;
 use detcd_sim::report::TraceLine;
 use detcd_sim::run::{RunOptions, Turn};
+use detcd_sim::zero::Zero;
 
 use crate::args::RunSelector;
 use crate::flight::Flight;
@@ -64,6 +65,9 @@ pub struct Observed {
     /// The history file from which a report can be made again. Without one, a report keeps all events.
     #[doc(hidden)]
     pub path: Option<PathBuf>,
+    /// The zero of its scenario's clock.
+    #[doc(hidden)]
+    pub zero: Zero,
     /// What the reader of a report should know besides the verdict.
     pub warning: Option<String>,
 }
@@ -82,11 +86,11 @@ impl Observed {
     /// Returns the events of a client history up to its violation.
     pub fn of_history(title: String, mut history: History) -> Observed {
         history.lines.truncate(history.proof_length());
-        let History { lines, ending, checked } = history;
+        let History { lines, ending, checked, zero } = history;
         let inconclusive = checked.detail.filter(|_| ending.is_none()).map(|why| format!("{INCONCLUSIVE}: {why}"));
         let warning = inconclusive.or(checked.by_key.map(|why| format!("checked key by key, because {why}")));
         let finding = ending.as_ref().map(|_| checked.finding);
-        Observed { title, lines, ending, finding, warning, ..Observed::default() }
+        Observed { title, lines, ending, finding, warning, zero, ..Observed::default() }
     }
 }
 
@@ -96,7 +100,7 @@ impl Simulated {
     /// # Errors
     /// Fails if the file, scenario or seed is invalid, if `--from` is after the end of the run, or if a private key is
     /// given.
-    pub fn of(RunSelector { what, from, reseed, private_key }: &RunSelector) -> Result<Simulated, UsageError> {
+    pub fn of(RunSelector { what, from, reseed, private_key, .. }: &RunSelector) -> Result<Simulated, UsageError> {
         if private_key.is_some() {
             return Err(UsageError(format!(
                 "--private-key applies only to recordings, and {} is not a directory",
@@ -104,9 +108,8 @@ impl Simulated {
             )));
         }
         let turn = from.zip(*reseed).map(|(ms, all)| Turn { at: ms.saturating_mul(MS), weather: all.start });
-        let mut run = match what.to_str().filter(|_| !what.exists()).and_then(|it| it.rsplit_once(':')) {
+        let mut run = match named_seed(what)? {
             Some((scenario, seed)) => {
-                let seed = parse_seed(seed).map_err(|why| UsageError(format!("'{}': {why}", what.display())))?;
                 let source = catalogue::one(scenario).inspect(catalogue::warn_about)?;
                 Simulated { source, seed, options: RunOptions::default(), warning: None }
             }
@@ -121,11 +124,22 @@ impl Simulated {
             let so_far = RunOptions { until: turn.map(|turn| turn.at), ..run.options.clone() };
             let end_ms = runner::simulate(&run.source, run.seed, &so_far).sim_ms;
             if from_ms > end_ms {
-                return Err(UsageError(format!("--from {from_ms} is after the end of the run, at {end_ms} ms")));
+                let [from, end] = [from_ms, end_ms].map(|ms| run.zero().time(ms.saturating_mul(MS)));
+                return Err(UsageError(format!("cannot reseed at {from}, which is after the end of the run at {end}")));
             }
         }
         run.options.turn = turn;
         Ok(run)
+    }
+
+    /// Returns the zero of its scenario's clock.
+    pub fn zero(&self) -> Zero {
+        Zero::of(&self.source.scenario, self.seed)
+    }
+
+    /// Returns whether the shrinker has written its scenario.
+    pub(crate) fn is_shrunk(&self) -> bool {
+        self.source.scenario.only.is_some() || self.source.toml.starts_with(crate::shrink::HEADING)
     }
 
     /// Simulates the run with `options` and returns its violation, or `None` if it passes.
@@ -160,6 +174,15 @@ impl Origin {
         }
     }
 
+    /// Returns the zero of the clock that its times are shown on.
+    pub fn zero(&self) -> Zero {
+        match self {
+            Origin::Simulated(run) => run.zero(),
+            Origin::Flight(_) => Zero::default(),
+            Origin::Observed(run) => run.zero,
+        }
+    }
+
     /// Returns an empty table for the short names of its IDs.
     pub(crate) fn short_ids(&self) -> ShortIds {
         ShortIds::new(matches!(self, Origin::Simulated(_)))
@@ -169,8 +192,8 @@ impl Origin {
     pub fn title(&self) -> String {
         match self {
             Origin::Simulated(run) => {
-                let turn =
-                    run.options.turn.map(|turn| format!(", reseeded with {} at {} ms", turn.weather, turn.at / MS));
+                let reseeded = |turn: Turn| format!(", reseeded with {} at {}", turn.weather, run.zero().time(turn.at));
+                let turn = run.options.turn.map(reseeded);
                 format!("{} (seed {}{})", run.source.scenario.name, run.seed, turn.unwrap_or_default())
             }
             Origin::Flight(flight) => flight.title(),
@@ -181,7 +204,7 @@ impl Origin {
     /// Formats the run's verdict for display: the violation, or a statement that there was none.
     pub fn said(&self, ending: Option<&Ending>) -> String {
         match (ending, self) {
-            (Some(ending), _) => runner::describe(ending),
+            (Some(ending), _) => runner::describe_from(self.zero(), ending),
             (None, _) if self.warning().is_some_and(|it| it.starts_with(INCONCLUSIVE)) => INCONCLUSIVE.into(),
             (None, Origin::Simulated(_) | Origin::Observed(_)) => "all invariants held".into(),
             (None, Origin::Flight(_)) => "no member panicked or halted".into(),
@@ -233,6 +256,29 @@ impl Origin {
         let gaps = not_tested.iter().map(|what| format!("not tested: {what}"));
         let warnings = inconclusive.into_iter().chain(gaps).chain(others).collect();
         Ok(Played { ending: runner::ending_of(&report), finding, warnings, impact: Some(report.impact) })
+    }
+}
+
+/// Returns the zero of the run that this argument names, without replaying it.
+pub(crate) fn zero_of(what: &Path) -> Result<Zero, UsageError> {
+    match what {
+        _ if what.is_dir() => Ok(Zero::default()),
+        _ if history::is_history(what) => history::zero_of(what),
+        _ => match named_seed(what)? {
+            Some((scenario, seed)) => Ok(Zero::of(&catalogue::one(scenario)?.scenario, seed)),
+            None => Recorded::read(what).map(|recorded| recorded.zero()),
+        },
+    }
+}
+
+/// Splits an argument of the form `SCENARIO:SEED`, unless a file has that name.
+fn named_seed(what: &Path) -> Result<Option<(&str, u64)>, UsageError> {
+    match what.to_str().and_then(|it| it.rsplit_once(':')) {
+        Some((scenario, seed)) if !what.exists() => {
+            let seed = parse_seed(seed).map_err(|why| UsageError(format!("'{}': {why}", what.display())))?;
+            Ok(Some((scenario, seed)))
+        }
+        _ => Ok(None),
     }
 }
 

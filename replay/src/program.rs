@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use crate::args::{Cli, Command, RunSelector, ShrinkArgs};
 use crate::flight::{Flight, SHRUNK};
 use crate::history::is_history;
-use crate::origin::warn;
+use crate::origin::{warn, zero_of};
 use crate::replay::{Recorded, Replayed, other_build};
 use crate::{bisect, diff, explain, moments, report, reseed, trace, tui};
 use detcd_scenarios::campaign::runner;
@@ -18,13 +18,17 @@ use detcd_scenarios::usage::{self, UsageError};
 
 /// Runs the subcommand on the process's command line.
 pub fn main() -> ExitCode {
-    let cli: Cli = match usage::parse() {
+    let mut cli: Cli = match usage::parse() {
         Ok(cli) => cli,
         Err(status) => return status,
     };
     if !is_history(cli.command.run())
         && let Err(error) = delegate::replay(cli.command.run())
     {
+        return usage::refuse::<Cli>(&error);
+    }
+    let run_name = cli.command.run().to_path_buf();
+    if let Err(error) = cli.command.convert_times(|| zero_of(&run_name)) {
         return usage::refuse::<Cli>(&error);
     }
     // A panic in a simulated run becomes its verdict, and shrinking causes thousands, so only a plain `run` prints
@@ -132,15 +136,17 @@ fn shrink(args: &ShrinkArgs) -> Result<ExitCode, UsageError> {
         "stopped early; shrink the result to continue"
     };
     print(&format!("before: {}\nafter:  {}\n{} runs; {end}", shrunk.before, shrunk.after, shrunk.runs));
-    print(&format!("{}\n  replay: {}", runner::describe(&ending), runner::replay_command(&shrunk.repro)));
-    match &shrunk.scenario {
-        Some(path) => {
-            print(&format!("  as a test: {}-sim run {} --seed {}", program_prefix(), runner::quoted(path), shrunk.seed))
-        }
-        None => print("  no scenario was written: the failure needs a crash point, which a scenario cannot express"),
-    }
-    if let Some((steps, seeds)) = shrunk.steps.zip(shrunk.failing_seeds) {
-        print(&format!("  it has {steps} step{}, and fails on {seeds} of 20 seeds", if steps == 1 { "" } else { "s" }));
+    let violation = runner::describe_from(zero_of(shrunk.repro.as_ref())?, &ending);
+    print(&format!("{violation}\n  explain: {}-replay explain {}", program_prefix(), runner::quoted(&shrunk.repro)));
+    let Some(path) = shrunk.scenario.as_deref().map(runner::quoted) else {
+        print("  no scenario was written: the failure needs a crash point, which a scenario cannot express");
+        return Ok(ExitCode::SUCCESS);
+    };
+    let seeds = shrunk.seeds_needed.map_or(format!("--seed {}", shrunk.seed), |count| format!("--seeds {count}"));
+    print(&format!("  as a test: {}-sim run {path} {seeds}", program_prefix()));
+    if let Some(steps) = shrunk.steps {
+        let robustness = crate::shrink::robustness(shrunk.failing_seeds, shrunk.seeds_needed);
+        print(&format!("  It has {steps} step{}. {robustness}", if steps == 1 { "" } else { "s" }));
     }
     Ok(ExitCode::SUCCESS)
 }

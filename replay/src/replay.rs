@@ -7,8 +7,10 @@ use detcd_scenarios::campaign::runner::{self, DETERMINISM};
 use detcd_scenarios::catalogue::{self, Source};
 use detcd_scenarios::failure::{Build, Ending, Failure};
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::history::MS;
 use detcd_sim::report::RunReport;
 use detcd_sim::run::RunOptions;
+use detcd_sim::zero::Zero;
 
 /// A failure file that was loaded for replay.
 #[derive(Clone, Debug)]
@@ -57,6 +59,10 @@ impl Recorded {
         self.failure.options()
     }
 
+    pub(crate) fn zero(&self) -> Zero {
+        Zero::of(&self.source.scenario, self.failure.seed)
+    }
+
     /// Simulates the run again, and compares its digests and its verdict with those in the file.
     pub fn replay(&self) -> Replayed {
         self.compare(&runner::simulate(&self.source, self.failure.seed, &self.options()))
@@ -77,8 +83,9 @@ impl Recorded {
         if let Some(parting) = report.parting {
             let before = parting.event.saturating_sub(failure.trail.stride);
             return Replayed::Parted(format!(
-                "the runs diverge between events {before} and {}, at {} ms",
-                parting.event, parting.at_ms
+                "the runs diverge between events {before} and {}, at {}",
+                parting.event,
+                self.zero().time(parting.at_ms * MS)
             ));
         }
         if report.events != failure.events || report.digest.to_string() != failure.digest {
@@ -99,7 +106,8 @@ impl Recorded {
                 failure.verdict.detail
             ));
         }
-        let now = ending.as_ref().map_or("all invariants held".to_string(), runner::describe);
+        let now =
+            ending.as_ref().map_or("all invariants held".to_string(), |it| runner::describe_from(self.zero(), it));
         Replayed::Parted(format!("all digests match, but the verdict differs: {now}"))
     }
 }
@@ -107,7 +115,8 @@ impl Recorded {
 impl fmt::Display for Recorded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Failure { scenario, seed, verdict, events, digest, .. } = &self.failure;
-        write!(f, "{scenario} (seed {seed}), {events} events, digest {digest}: {}", runner::describe(verdict))
+        let violation = runner::describe_from(self.zero(), verdict);
+        write!(f, "{scenario} (seed {seed}), {events} events, digest {digest}: {violation}")
     }
 }
 
@@ -201,7 +210,7 @@ mod tests {
         let (mut recorded, _) = recorded(some_ending());
         recorded.failure.seed = 8;
         let line = parted(&recorded);
-        assert!(line.starts_with("the runs diverge between events ") && line.ends_with(" ms"), "{line}");
+        assert!(line.starts_with("the runs diverge between events ") && line.ends_with("s"), "{line}");
     }
 
     #[test]

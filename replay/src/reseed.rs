@@ -1,4 +1,4 @@
-//! `detcd-replay run --from MS --reseed A..B`: reruns a simulation with different randomness after a given time, and
+//! `detcd-replay run --branch-at TIME --reseed A..B`: reruns a simulation with different randomness after a given time, and
 //! counts the failures. This shows whether the failure was already inevitable at that time.
 
 use std::ops::Range;
@@ -26,15 +26,17 @@ const POLL: Duration = Duration::from_millis(50);
 pub fn run(selector: &RunSelector, print: fn(&str)) -> Result<u8, UsageError> {
     let run = Simulated::of(selector)?;
     warn(run.warning.clone());
-    let Some(((from_ms, seeds), turn)) = selector.from.zip(selector.reseed).zip(run.options.turn) else {
+    let zero = run.zero();
+    let describe = |ending: &Ending| runner::describe_from(zero, ending);
+    let Some((seeds, turn)) = selector.reseed.zip(run.options.turn) else {
         let ending = run.ending(&run.options);
-        print(&ending.as_ref().map_or("all invariants held".into(), runner::describe));
+        print(&ending.as_ref().map_or("all invariants held".into(), describe));
         return Ok(ending.map_or(0, |ending| ending.kind.exit_status()));
     };
     let failed = failures(&run, turn.at, seeds.start..seeds.end, &|| false).expect("there is no time limit");
-    print(&format!("{} of {} runs reseeded at {from_ms} ms fail", failed.len(), seeds.end - seeds.start));
+    print(&format!("{} of {} runs reseeded at {} fail", failed.len(), seeds.end - seeds.start, zero.time(turn.at)));
     let firsts: SortedMap<_, _> = failed.iter().rev().map(|(seed, it)| (&it.checker, (seed, it))).collect();
-    firsts.values().for_each(|(seed, ending)| print(&format!("  --reseed {seed}: {}", runner::describe(ending))));
+    firsts.values().for_each(|(seed, ending)| print(&format!("  --reseed {seed}: {}", describe(ending))));
     if let Some(seed) = (seeds.start..seeds.end).find(|seed| !failed.contains_key(seed)) {
         print(&format!("  --reseed {seed}: all invariants held"));
     }

@@ -66,6 +66,11 @@ impl Row {
         Row { event, members: Vec::new(), text: text.into(), part: Part::Main, changes_cluster: false }
     }
 
+    /// Returns a row about a request or a fault.
+    pub fn of_cause(event: usize, machine: Option<MachineId>, text: String) -> Row {
+        Row { event, members: Vec::from_iter(machine), text, part: Part::Main, changes_cluster: false }
+    }
+
     pub fn place(&self) -> String {
         let names: Vec<_> = self.members.iter().map(MachineId::to_string).collect();
         if names.is_empty() { "--".into() } else { names.join(",") }
@@ -73,8 +78,7 @@ impl Row {
 
     /// Formats the row like a line of a trace.
     pub fn line(&self, timeline: &Timeline) -> String {
-        let us = timeline.lines[self.event].at / 1_000;
-        format!("{:>8}.{:03} ms  {}  {}", us / 1_000, us % 1_000, self.place(), self.text)
+        format!("{:>12}  {}  {}", timeline.zero.exact(timeline.lines[self.event].at), self.place(), self.text)
     }
 }
 
@@ -129,8 +133,9 @@ fn context(line: &TraceLine) -> Option<String> {
         .then(|| line.text.split("; ").filter(counts).collect::<Vec<_>>().join("; "))
 }
 
-/// Returns a row for each event that bears on the violation. Adds the operations that it implies to `named`.
-pub(crate) fn rows(timeline: &Timeline, checker: &str, named: &mut BTreeSet<Subject>) -> Vec<Row> {
+/// Returns a row for each event that bears on the violation. Adds the operations that it implies to `named`. If the
+/// run `has_causes`, its requests and faults have their rows there.
+pub(crate) fn rows(timeline: &Timeline, checker: &str, named: &mut BTreeSet<Subject>, has_causes: bool) -> Vec<Row> {
     // A drill has a cluster of its own, which is not traced.
     if checker.ends_with("drills") {
         let text = "The drill ran on a separate cluster without faults. The events of this run are unrelated.".into();
@@ -149,9 +154,9 @@ pub(crate) fn rows(timeline: &Timeline, checker: &str, named: &mut BTreeSet<Subj
     let is_local = !wanted.files.is_empty() && !accused.is_empty();
     let is_about_entry = !wanted.indexes.is_empty();
     // A recording may lack the recipient of a message.
-    let mut flow = Flow::new(wanted).with_losses(if timeline.run.is_some() { &timeline.lines } else { &[] });
-    let diagnosis = crate::contradiction::diagnosis(timeline);
-    let mut related = Related::new(timeline, checker, named);
+    let mut flow =
+        Flow::new(wanted, timeline.zero).with_losses(if timeline.run.is_some() { &timeline.lines } else { &[] });
+    let mut related = Related::new(timeline, checker, named, has_causes);
     // What a watcher receives was decided in an earlier step of a member.
     let sender = timeline.cause(end - 1).filter(|_| timeline.lines[end - 1].facts.kind == "watch");
     let mut rows = Vec::new();
@@ -173,9 +178,6 @@ pub(crate) fn rows(timeline: &Timeline, checker: &str, named: &mut BTreeSet<Subj
         let marks = line.facts.notes.iter().filter_map(|it| if let Note::Mark(mark) = it { Some(mark) } else { None });
         found.extend(marks.filter(|_| has_data).map(|mark| (Part::Main, format!("({mark})"))));
         found.extend(related.of(event, &flow, is_accused));
-        if diagnosis.is_some_and(|(at, _)| at == event) {
-            found.iter_mut().for_each(|(part, _)| *part = Part::Main);
-        }
         found.retain(|(_, text)| !text.is_empty() && !text.starts_with("VIOLATION"));
         // Always show the step that violated the invariant. A violation found by the final checks has no such step.
         let is_shown = found.iter().any(|(part, _)| *part == Part::Main);
@@ -188,8 +190,15 @@ pub(crate) fn rows(timeline: &Timeline, checker: &str, named: &mut BTreeSet<Subj
         let all = timeline.ids.shorten(&Vec::from_iter(texts).join("; "));
         let mut seen = BTreeSet::new();
         // A step may repeat a part of the event, to add the entry that it affects.
-        let parts = all.split("; ").filter(|part| seen.insert(*part) && !all.contains(&format!("{part}, which has")));
+        let is_cause = |part: &&str| has_causes && (part.starts_with("FAULT ") || part.starts_with("which cuts"));
+        let parts = all
+            .split("; ")
+            .filter(|part| !is_cause(part))
+            .filter(|part| seen.insert(*part) && !all.contains(&format!("{part}, which has")));
         let text = Vec::from_iter(parts).join("; ");
+        if text.is_empty() {
+            continue;
+        }
         rows.push(Row {
             event,
             members: Vec::from_iter(line.machine),
@@ -262,14 +271,14 @@ mod tests {
             let member = timeline.lines.iter().find(|line| line.text.contains(steps[0])).and_then(|it| it.machine);
             let member = member.expect("the run has such a step");
             timeline.finding = finding.by(member);
-            let rows = rows(&timeline, checker, &mut BTreeSet::new());
+            let rows = rows(&timeline, checker, &mut BTreeSet::new(), false);
             for step in steps {
                 let members = rows.iter().filter(|row| row.text.contains(step)).flat_map(|row| &row.members);
                 assert_eq!(BTreeSet::from_iter(members), [&member].into(), "{step}");
             }
         }
         timeline.finding = Finding::default();
-        let rows = rows(&timeline, "elections", &mut BTreeSet::new());
+        let rows = rows(&timeline, "elections", &mut BTreeSet::new(), false);
         let votes = rows.iter().filter(|row| row.text.contains("with a vote for")).count();
         assert!((2..15).contains(&votes), "each vote is told once, and not at every fsync: {votes} rows");
     }

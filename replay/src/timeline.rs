@@ -1,6 +1,6 @@
 //! A replayed run with its events held in memory, for the views that need random access to them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use detcd_core::{Note, Role};
@@ -14,6 +14,7 @@ use detcd_sim::impact::overview::Overview;
 use detcd_sim::impact::{Impact, Meter};
 use detcd_sim::plan::Plan;
 use detcd_sim::report::TraceLine;
+use detcd_sim::zero::Zero;
 
 use crate::difference::{self, Side};
 use crate::divergence;
@@ -27,8 +28,6 @@ use crate::trace::text_of;
 const EVENTS_MAX: usize = 300_000;
 /// How many events an abridged run keeps on either side of a notable time.
 const NEIGHBOURS_MAX: usize = 8_000;
-/// How many indexes after a difference of states the members' stores are kept for.
-const VIEWED_INDEXES: u64 = 2_000;
 
 /// Which events of a run a timeline has.
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,6 +48,7 @@ impl Scope {
 /// The events of a run, the cluster state at each of them, and the verdict.
 pub(crate) struct Timeline {
     pub title: String,
+    pub zero: Zero,
     /// The inputs that repeat the run, if it is simulated.
     pub run: Option<Box<Simulated>>,
     pub warning: Option<String>,
@@ -100,10 +100,10 @@ pub struct ProgramRun {
     pub notes: Vec<String>,
 }
 
-/// Returns the start and the end of what exceeds a bound, and of each notable outage.
+/// Returns the start and the end of what exceeds a bound, and of the largest incidents.
 pub(crate) fn notable_times(overview: &Overview, excess: &str) -> Vec<Nanos> {
-    let outages = overview.notable_outages(excess).into_iter().map(|outage| (outage.from, outage.to));
-    overview.excess_interval(excess).into_iter().chain(outages).flat_map(<[Nanos; 2]>::from).collect()
+    let incidents = overview.headlines(excess).into_iter().map(|headline| (headline.from, headline.to));
+    overview.excess_interval(excess).into_iter().chain(incidents).flat_map(<[Nanos; 2]>::from).collect()
 }
 
 fn excess_of(ending: Option<&Ending>) -> &str {
@@ -118,18 +118,23 @@ struct Survey {
     finding: Option<Finding>,
     warnings: Vec<String>,
     overview: Overview,
+    /// The applied index of each member at the end.
+    applied: Vec<u64>,
     /// The times of the events to keep, in order and disjoint. There is at least one.
     windows: Vec<Range<Nanos>>,
 }
 
 impl Survey {
-    fn of(events_max: usize, origin: &Origin, scope: Scope) -> Result<Survey, UsageError> {
+    fn of(events_max: usize, origin: &Origin, scope: Scope, zero: Zero) -> Result<Survey, UsageError> {
         let Range { start, mut end } = window(scope.from_ms, scope.to_ms);
         let mut times: Vec<Nanos> = Vec::new();
         let mut meter = Meter::with_overview();
+        meter.set_zero(zero);
+        let mut applied = BTreeMap::new();
         let options = |base: &RunOptions| RunOptions { worded: Some(0..0), has_overview: true, ..base.clone() };
         let Played { ending, finding, impact, warnings } = origin.play_with(end..end, &options, &mut |line| {
             times.push(line.at);
+            applied.extend(line.machine.zip(line.facts.status).map(|(machine, status)| (machine, status.applied.0)));
             if !matches!(origin, Origin::Simulated(_)) {
                 line.add_to(&mut meter, line.at);
             }
@@ -177,7 +182,7 @@ impl Survey {
             }
             overlaps
         });
-        Ok(Survey { failure, ending, finding, overview, warnings, windows })
+        Ok(Survey { failure, ending, finding, overview, warnings, applied: applied.into_values().collect(), windows })
     }
 
     fn hull(&self) -> Range<Nanos> {
@@ -186,15 +191,15 @@ impl Survey {
 
     /// Returns the options of the second replay.
     fn options(&self, base: &RunOptions) -> RunOptions {
-        let index = match (&self.ending, &self.finding) {
-            (Some(ending), Some(finding)) if ending.checker == "replicas-agree" => difference::index_of(finding),
-            _ => None,
+        let viewed = match (&self.ending, &self.finding) {
+            (Some(ending), Some(finding)) => difference::viewed(&ending.checker, finding, &self.applied),
+            _ => 0..0,
         };
         RunOptions {
             until: Some(self.hull().end.min(base.until.unwrap_or(Nanos::MAX))),
             worded: Some(self.hull()),
             unworded: self.windows.windows(2).map(|pair| pair[0].end..pair[1].start).collect(),
-            viewed: index.map_or(0..0, |index| index..index + VIEWED_INDEXES),
+            viewed,
             ..base.clone()
         }
     }
@@ -211,12 +216,14 @@ impl Timeline {
     }
 
     fn of_at_most(events_max: usize, origin: &Origin, scope: Scope) -> Result<Timeline, UsageError> {
-        let survey = Survey::of(events_max, origin, scope)?;
+        let zero = origin.zero();
+        let survey = Survey::of(events_max, origin, scope, zero)?;
         let mut lines: Vec<TraceLine> = Vec::new();
         let mut about = Vec::new();
         let mut subjects = Subjects::default();
         let mut moments = StateHistory::default();
         let mut meter = Meter::default();
+        meter.set_zero(zero);
         let mut ids = origin.short_ids();
         let mut now = 0;
         let mut left_out = 0;
@@ -242,9 +249,9 @@ impl Timeline {
         })?;
         let Survey { failure, ending, finding, overview, warnings, .. } = survey;
         let to_ms = if scope.from_ms.is_some() { Some(now / MS) } else { scope.to_ms };
-        let mut said = match (to_ms, &ending, &failure) {
-            (Some(ms), None, Some(_)) => format!("up to {ms} ms; before that, {}", origin.said(failure.as_ref())),
-            (Some(ms), None, None) => format!("up to {ms} ms"),
+        let mut said = match (to_ms.map(|ms| zero.time(ms.saturating_mul(MS))), &ending, &failure) {
+            (Some(time), None, Some(_)) => format!("up to {time}; before that, {}", origin.said(failure.as_ref())),
+            (Some(time), None, None) => format!("up to {time}"),
             (None, None, _) if warnings.first().is_some_and(|it| it.starts_with(INCONCLUSIVE)) => INCONCLUSIVE.into(),
             _ => origin.said(ending.as_ref()),
         };
@@ -264,6 +271,7 @@ impl Timeline {
         let (mut finding, found_at) =
             ending.as_ref().map(|it| cause_of(it, finding, run.as_deref(), &lines)).unwrap_or_default();
         Ok(Timeline {
+            zero,
             sides: difference::sides(&lines, &mut finding),
             finding,
             found_at,
@@ -346,7 +354,12 @@ pub(crate) fn changes_cluster(line: &TraceLine) -> bool {
 }
 
 /// Formats the last `most` events under a heading. Returns an empty string if there are no events.
-pub(crate) fn section<'a>(heading: &str, lines: impl IntoIterator<Item = &'a TraceLine>, most: usize) -> String {
+pub(crate) fn section<'a>(
+    zero: Zero,
+    heading: &str,
+    lines: impl IntoIterator<Item = &'a TraceLine>,
+    most: usize,
+) -> String {
     const WIDTH_MAX: usize = 500;
     let lines: Vec<_> = lines.into_iter().collect();
     let mut text = match lines.len() {
@@ -354,7 +367,7 @@ pub(crate) fn section<'a>(heading: &str, lines: impl IntoIterator<Item = &'a Tra
         count if count > most => format!("\n{heading} (the last {most} of {count})\n"),
         _ => format!("\n{heading}\n"),
     };
-    for line in lines[lines.len().saturating_sub(most)..].iter().map(|line| text_of(line)) {
+    for line in lines[lines.len().saturating_sub(most)..].iter().map(|line| text_of(line, zero)) {
         let end = line.floor_char_boundary(WIDTH_MAX);
         text.extend([&line[..end], if end < line.len() { "…\n" } else { "\n" }]);
     }

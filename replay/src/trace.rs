@@ -8,9 +8,10 @@ use detcd_history::format::event_to_json;
 use detcd_scenarios::cli::crashpoints;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::contents::Contents;
-use detcd_sim::history::HistoryEvent;
+use detcd_sim::history::{HistoryEvent, MS};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
+use detcd_sim::zero::Zero;
 use serde_json::json;
 
 use crate::args::TraceArgs;
@@ -40,12 +41,14 @@ impl Window {
 /// # Errors
 /// Fails if the run cannot be loaded or replayed, or if a filter is invalid.
 pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
+    let origin = Origin::of(&args.which)?;
+    let zero = origin.zero();
+    let time = |ms: u64| zero.time(ms.saturating_mul(MS));
     if let (Some(from), Some(to)) = (args.from_ms, args.to_ms)
         && from > to
     {
-        return Err(UsageError(format!("--from-ms {from} is later than --to-ms {to}")));
+        return Err(UsageError(format!("the interval from {} to {} is empty", time(from), time(to))));
     }
-    let origin = Origin::of(&args.which)?;
     args.node.map_or(Ok(()), |machine| match &origin {
         Origin::Simulated(run) => crashpoints::check_machine(machine, &run.source),
         Origin::Flight(flight) => flight.check_machine(machine),
@@ -59,7 +62,7 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
     let is_filtered = !wanted.is_empty();
     let ops: BTreeSet<_> = wanted.iter().filter_map(Subject::op).collect();
     wanted.retain(|it| it.op().is_none());
-    let mut flow = Flow::new(Wanted { ops: ops.clone(), ..Wanted::default() });
+    let mut flow = Flow::new(Wanted { ops: ops.clone(), ..Wanted::default() }, zero);
     let ending = origin.play(origin::window(args.from_ms, args.to_ms), &mut |line| {
         let mut about = subjects.of(line);
         ids.learn(&about, line.facts.conversation);
@@ -74,7 +77,8 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
         let part = (!is_gap && !is_about).then(|| part_of(line, steps, &ops, &flow));
         about.retain(|it| part.is_none() || it.op().is_none_or(|op| ops.contains(&op)));
         let line = part.as_ref().unwrap_or(line);
-        if writeln!(to, "{}", if args.json { json_of(line, &about) } else { ids.shorten(&text_of(line)) }).is_err() {
+        let text = if args.json { json_of(line, &about) } else { ids.shorten(&text_of(line, zero)) };
+        if writeln!(to, "{text}").is_err() {
             // The reader has closed the pipe, as after `| head`.
             std::process::exit(0);
         }
@@ -85,7 +89,7 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
         (Origin::Simulated(_) | Origin::Observed(_), _) => said,
         // The title maps `m1` and so on to the real members. A recording is replayed only up to `--to-ms`.
         (Origin::Flight(_), None) => format!("{}: {said}", origin.title()),
-        (Origin::Flight(_), Some(ms)) => format!("{}: up to {ms} ms, {said}", origin.title()),
+        (Origin::Flight(_), Some(ms)) => format!("{}: up to {}, {said}", origin.title(), time(ms)),
     })
 }
 
@@ -151,10 +155,9 @@ fn json_of(line: &TraceLine, about: &BTreeSet<Subject>) -> String {
 }
 
 /// Formats an event as a line of text: time, machine and description.
-pub(crate) fn text_of(line: &TraceLine) -> String {
+pub(crate) fn text_of(line: &TraceLine, zero: Zero) -> String {
     let machine = line.machine.map_or("--".to_string(), |machine| machine.to_string());
-    let (ms, us) = (line.at / 1_000_000, line.at / 1_000 % 1_000);
-    format!("{ms:>8}.{us:03} ms  {machine}  {}", line.text)
+    format!("{:>12}  {machine}  {}", zero.exact(line.at), line.text)
 }
 
 #[cfg(test)]
@@ -187,6 +190,6 @@ mod tests {
         assert!(window.shows(&line(0, Some(m2))));
         assert!(!window.shows(&line(0, Some(m3))) && !window.shows(&line(0, None)));
         assert!(Window { with_clients: true, ..window }.shows(&line(0, None)));
-        assert_eq!(text_of(&line(12, Some(m2))), "      12.007 ms  m2  stepped");
+        assert_eq!(text_of(&line(12, Some(m2)), Zero(2 * MS)), "   0.010007s  m2  stepped");
     }
 }

@@ -13,17 +13,18 @@ use crate::intervals::{Interval, intervals};
 use crate::moments::{COLUMNS, cells};
 use crate::origin::Origin;
 use crate::pair;
+use crate::story::Row;
 use crate::timeline::{Timeline, is_key_event};
 use crate::trace::text_of;
 
-const KEYS: &str = "↑↓ step  ←→ time  +- zoom  f filter  c cause  /nN find  t ms  v view  r run  q";
+const KEYS: &str = "↑↓ step  ←→ time  +- zoom  f filter  c cause  /nN find  t time  v view  r run  q";
 const FILTERS: [&str; 3] = ["key events", "all events", "data path"];
 const VIEWS: [&str; 4] = ["events", "operations", "keys", "what happened"];
 const EVIDENCE: usize = 3;
 /// The lanes and the member table are hidden if they would leave fewer rows than this for the current view.
 const VIEW_ROWS_MIN: usize = 8;
 /// The width of the time and member columns in a line of a trace.
-const INDENT: usize = 22;
+const INDENT: usize = 19;
 
 struct Screen {
     timeline: Timeline,
@@ -171,8 +172,10 @@ impl Screen {
         self.scroll = self.page.take().filter(|_| key == Key::Char(' ')).map_or(0, |rows| self.scroll + rows);
         match (self.typing.take(), key) {
             (_, Key::CtrlC) | (None, Key::Char('q')) => return false,
-            (Some(('t', ms)), Key::Enter) => {
-                to = ms.parse().ok().map(|ms: u64| self.events_until(ms.saturating_mul(MS)).saturating_sub(1));
+            (Some(('t', time)), Key::Enter) => {
+                // A number alone counts milliseconds from the start of the run.
+                let ms = time.parse().map(|time| self.timeline.zero.run_ms(time)).or(time.parse()).ok();
+                to = ms.map(|ms: u64| self.events_until(ms.saturating_mul(MS)).saturating_sub(1));
             }
             (Some((_, text)), Key::Enter) => {
                 self.sought = text.to_lowercase();
@@ -246,8 +249,8 @@ impl Screen {
             let (first, last) = (piece(*from), to.map_or(pieces - 1, piece));
             let (left, bar) = (first + 4, "━".repeat(last - first + 1));
             let label = match *kind {
-                "refused" => format!("{label} (failed)"),
-                "unknown" => format!("{label} (outcome unknown)"),
+                "failed" => format!("{label} (failed)"),
+                "unknown" => format!("{label} (indeterminate)"),
                 _ => label.clone(),
             };
             let row = match label.len() {
@@ -272,12 +275,18 @@ impl Screen {
     }
 
     fn story(&self, width: usize) -> Vec<String> {
-        let Evidence { invariant, facts, story, .. } = &self.evidence;
+        let Evidence { invariant, facts, causes, story, .. } = &self.evidence;
         let head = self.timeline.ending.iter().flat_map(|_| wrapped(&format!("Invariant: {invariant}"), width, 2));
         let facts = facts.iter().flat_map(|fact| wrapped(&fact.to_string(), width, 2));
-        head.chain(facts)
-            .chain(story.iter().flat_map(|row| wrapped(&format!(" {}", row.line(&self.timeline)), width, INDENT)))
-            .collect()
+        let rows = |row: &Row| wrapped(&format!(" {}", row.line(&self.timeline)), width, INDENT);
+        let mut all = Vec::from_iter(head.chain(facts));
+        if let Some(causes) = causes {
+            all.extend(wrapped(&format!("{}, with {}", causes.heading, causes.settings.join(", ")), width, 2));
+            all.extend(causes.rows.iter().flat_map(rows));
+            all.push(self.evidence.story_heading().into());
+        }
+        all.extend(story.iter().flat_map(rows));
+        all
     }
 
     /// Returns the current page of `rows`, with at most `height` rows.
@@ -299,7 +308,8 @@ impl Screen {
                 _ if self.evidence.data_path.contains(&at) => ('*', Style::new().red()),
                 _ => (' ', Style::new()),
             };
-            let rows = wrapped(&format!("{mark}{}", text_of(&self.timeline.lines[at])), width, INDENT);
+            let rows =
+                wrapped(&format!("{mark}{}", text_of(&self.timeline.lines[at], self.timeline.zero)), width, INDENT);
             rows.into_iter().map(|row| look.apply_to(row).to_string()).collect()
         };
         let mut rows = self.paged(event(self.selected), height);
@@ -318,7 +328,7 @@ impl Screen {
         let title = wrapped(&format!("{}: {}", self.timeline.title, self.timeline.said), width, 2);
         let mut rows: Vec<_> = title.iter().map(|row| style(row).bold().to_string()).collect();
         let typed =
-            self.typing.as_ref().map(|(key, text)| format!("{}: {text}", if *key == 't' { "ms" } else { "find" }));
+            self.typing.as_ref().map(|(key, text)| format!("{}: {text}", if *key == 't' { "time" } else { "find" }));
         let footer = wrapped(&typed.or(self.remark.clone()).unwrap_or(KEYS.into()), width, 0);
         let end = height.saturating_sub(footer.len());
         let mut table = self.timeline.moments.table(self.selected, true);
@@ -330,8 +340,8 @@ impl Screen {
             }
         }
         let name = if self.view == 0 { FILTERS[self.filter] } else { VIEWS[self.view] };
-        let rule =
-            format!("── {name}; event {}; timeline from {} to {} ms ", line.event, from / MS, (from + span) / MS);
+        let [start, stop] = [from, from + span].map(|at| self.timeline.zero.time(at));
+        let rule = format!("── {name}; event {}; timeline from {start} to {stop} ", line.event);
         rows.push(style(format!("{rule:─<width$}")).dim().to_string());
         let free_rows = end.saturating_sub(rows.len()).max(1);
         rows.extend(match VIEWS[self.view] {

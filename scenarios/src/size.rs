@@ -50,7 +50,7 @@ impl fmt::Display for Size {
         for (count, name) in [faults, operations, clients, members, knobs, events].into_iter().zip(names) {
             write!(f, "{count} {name}{}, ", if count == 1 { "" } else { "s" })?;
         }
-        write!(f, "{sim_ms} ms")
+        write!(f, "lasting {sim_ms} ms")
     }
 }
 
@@ -77,4 +77,7 @@ pub struct Shrunk {
     /// On how many of the seeds 0 to 19 those steps fail in the same way.
     #[serde(default)]
     pub failing_seeds: Option<u64>,
+    /// How many seeds find the failure with a probability of 99 %. `null` if no seed that was tried fails.
+    #[serde(default)]
+    pub seeds_needed: Option<u64>,
 }

@@ -1,5 +1,7 @@
 //! Human-readable descriptions of events, for traces and violation messages.
 
+use std::collections::BTreeSet;
+
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::detcdpeer::{Frame, forward_request::What, frame::Body};
 use detcd_core::proto::etcdserverpb::compare::{CompareResult, TargetUnion};
@@ -232,6 +234,27 @@ pub fn cut(links: &[(MachineId, MachineId)]) -> String {
         false => Some(format!("{from}->{to}")),
     };
     format!("which cuts {}", links.iter().filter_map(link).collect::<Vec<_>>().join(" "))
+}
+
+/// Names a fault by its verb and its member, or by the two sides of the links that it cuts.
+pub fn fault(verb: &str, machine: Option<MachineId>, links: &[(MachineId, MachineId)]) -> String {
+    let names = |machines: &BTreeSet<MachineId>| Vec::from_iter(machines.iter().map(ToString::to_string)).join(", ");
+    let lost = |machine: MachineId| BTreeSet::from_iter(links.iter().filter(|it| it.0 == machine).map(|it| it.1));
+    let senders = BTreeSet::from_iter(links.iter().map(|(from, _)| *from));
+    // The near side has the target, or else the member that loses the most links.
+    let Some(first) = senders.iter().rev().max_by_key(|it| (Some(**it) == machine, lost(**it).len())) else {
+        return machine.map_or(verb.into(), |machine| format!("{verb} {machine}"));
+    };
+    let far = lost(*first);
+    let near = BTreeSet::from_iter(senders.iter().copied().filter(|it| lost(*it) == far));
+    let between = near.len() * far.len();
+    if links.len() == between {
+        format!("{verb} {} to {}", names(&near), names(&far))
+    } else if links.len() == 2 * between && far.iter().all(|it| lost(*it) == near) {
+        format!("{verb} {} from {}", names(&near), names(&far))
+    } else {
+        format!("{verb}, {}", cut(links))
+    }
 }
 
 /// Describes an internal event of a member. An entry is written as `index/term`.

@@ -84,6 +84,8 @@ pub struct Facts {
     pub lost: Vec<MachineId>,
     /// Set if a fault starts or ends: an index that both events share, the kind, and whether the fault is now active.
     pub fault: Option<(usize, FaultKind, bool)>,
+    /// The scenario's word for a fault that starts, and its members or links.
+    pub fault_label: Option<String>,
     /// The variant of a fault that starts.
     pub variant: Option<Variant>,
     /// The ID of the Lock or Election service call that this event starts, answers or creates a watcher for.

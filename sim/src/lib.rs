@@ -75,6 +75,8 @@ mod variant;
 #[doc(hidden)]
 pub mod workload;
 mod world;
+#[doc(hidden)]
+pub mod zero;
 
 pub use released::*;
 pub use report::{RunReport, TraceLine, Verdict};

@@ -171,6 +171,11 @@ impl Plan {
         if is_single { 1 } else { self.nodes.count() as u64 }
     }
 
+    /// Returns the zero of the scenario's clock.
+    pub fn zero(&self) -> crate::zero::Zero {
+        crate::zero::Zero(self.script.begins_at)
+    }
+
     /// Returns the knobs that differ from their defaults, each with the range of the initial members' values.
     pub fn knobs(&self) -> BTreeMap<String, Span> {
         let fields = |config: &NodeConfig| KnobSpec::of(config.clone()).fields();

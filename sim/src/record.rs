@@ -153,6 +153,13 @@ impl<'a> Record<'a> {
         self.fact(|facts| facts.fault = Some((number, kind, is_active)));
     }
 
+    /// Gives the fault that starts in the current event its label.
+    pub fn label_fault(&mut self, number: usize, verb: &str, cut: &[(MachineId, MachineId)]) {
+        let label = crate::describe::fault(verb, self.machine, cut);
+        self.meter.label_fault(number, &label);
+        self.fact(|facts| facts.fault_label = Some(label));
+    }
+
     /// Notes that the member on `machine` crashes or stops in the current event.
     pub fn died(&mut self, machine: MachineId) {
         self.states.update(self.now, machine, None);

@@ -324,6 +324,7 @@ impl TraceLine {
     pub fn add_to(&self, meter: &mut Meter, at: u64) {
         if let Some(fault) = self.facts.fault {
             meter.fault(at, fault, self.machine);
+            self.facts.fault_label.iter().for_each(|label| meter.label_fault(fault.0, label));
         }
         self.facts.history.iter().for_each(|event| meter.history(at, event));
         meter.event(at, self.machine, &self.facts);

@@ -22,7 +22,8 @@ fn each_put_is_linked_to_the_revision_in_its_response_and_to_what_crashes_lose()
         HistoryEvent::Return { op, outcome } => Some((op.0, outcome)),
         _ => None,
     });
-    let mut flow = Flow::new(Wanted { ops: returns.clone().map(|(op, _)| op).collect(), ..Wanted::default() });
+    let mut flow =
+        Flow::new(Wanted { ops: returns.clone().map(|(op, _)| op).collect(), ..Wanted::default() }, Zero::default());
     let steps: Vec<_> = lines.iter().flat_map(|line| flow.take(line)).collect();
     for (op, outcome) in returns {
         if let Outcome::Ok(Response::Put(put)) = outcome {
@@ -46,7 +47,7 @@ fn a_request_has_its_lost_messages_and_retries() {
     detcd_sim::run_traced(&scenario, 1, &Default::default(), &mut |line| lines.push(line.clone()));
     let events = lines.iter().flat_map(|line| &line.facts.history);
     let ops = events.filter_map(|it| if let HistoryEvent::Invoke { op, .. } = it { Some(op.0) } else { None });
-    let mut flow = Flow::new(Wanted { ops: ops.collect(), ..Wanted::default() }).with_losses(&lines);
+    let mut flow = Flow::new(Wanted { ops: ops.collect(), ..Wanted::default() }, Zero::default()).with_losses(&lines);
     let steps = Vec::from_iter(lines.iter().flat_map(|line| flow.take(line)).filter(|step| !step.is_routine));
     for (start, part) in [
         ("asks ", "which is lost"),

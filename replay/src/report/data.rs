@@ -3,13 +3,17 @@
 use std::collections::BTreeSet;
 
 use detcd_scenarios::charts::overview::{self, Axes};
+use detcd_sim::impact::Impact;
+use detcd_sim::impact::overview::Incident;
 use detcd_sim::report::TraceLine;
 use serde_json::{Value, json};
 
 use crate::bisect::Curve;
+use crate::causes::Causes;
 use crate::evidence::Evidence;
 use crate::intervals::{Interval, intervals};
 use crate::moments::{COLUMNS, Span, cells, written};
+use crate::story::Row;
 use crate::timeline::{Timeline, is_key_event, notable_times};
 
 /// How large the events of an abridged run may be, and what each takes besides its text.
@@ -27,7 +31,7 @@ fn abridged(timeline: &Timeline, evidence: &Evidence, decisive: Option<usize>) -
     let has_story = !evidence.story.is_empty();
     // An anchor with twice the cost gets half as many events.
     let mut anchors = vec![(0, 16), (last, if has_story { 1 } else { 16 })];
-    let cited = evidence.story.iter().map(|row| row.event).chain(evidence.facts.iter().filter_map(|fact| fact.event));
+    let cited = evidence.rows().map(|row| row.event).chain(evidence.facts.iter().filter_map(|fact| fact.event));
     anchors.extend(cited.chain(decisive).map(|event| (event, 4)));
     let times = notable_times(&timeline.overview, timeline.excess()).into_iter().enumerate();
     anchors.extend(times.map(|(rank, at)| (lines.partition_point(|line| line.at < at), 2 + rank / 2 * 2)));
@@ -52,15 +56,19 @@ pub(super) fn of(mut timeline: Timeline, curve: Option<Curve>) -> Value {
         timeline.retain(&kept);
         evidence.retain(&kept);
     }
+    let figures = Impact { overview: Some(timeline.overview.clone().into()), ..timeline.impact.clone() }.figures();
     timeline.impact.faults.sort_by_key(|fault| std::cmp::Reverse(fault.write_outage_ms));
     timeline.impact.faults.truncate(FAULTS_MAX);
     timeline.impact.regions.clear();
     let Timeline { overview, ending, program, .. } = &timeline;
-    let outages = overview.notable_outages(timeline.excess());
-    let focus = overview.excess_interval(timeline.excess()).or(outages.first().map(|it| (it.from, it.to)));
+    let largest = overview.incidents.iter().max_by_key(|incident| incident.suffered());
+    let focus = overview.excess_interval(timeline.excess()).or(largest.map(Incident::interval));
     let headline = program.as_ref().and_then(|it| it.headline.as_ref()).or(ending.as_ref().map(|it| &it.detail));
     let facts = evidence.facts.iter().map(|fact| json!([fact.heading, fact.text, fact.origin, fact.event]));
-    let story = evidence.story.iter().map(|row| json!([row.event, row.place(), row.text, format!("{:?}", row.part)]));
+    let row = |row: &Row| json!([row.event, row.place(), row.text, format!("{:?}", row.part)]);
+    let causes = evidence.causes.as_ref().map(|Causes { heading, settings, rows }| {
+        json!({"heading": heading, "settings": settings, "rows": Value::from_iter(rows.iter().map(row))})
+    });
     let mut data = json!({
         "title": timeline.title,
         "said": timeline.said,
@@ -69,13 +77,16 @@ pub(super) fn of(mut timeline: Timeline, curve: Option<Curve>) -> Value {
         "warning": timeline.warning,
         "invariant": evidence.invariant,
         "facts": Value::from_iter(facts),
-        "story": Value::from_iter(story),
+        "causes": causes,
+        "story": Value::from_iter(evidence.story.iter().map(row)),
+        "zero": timeline.zero.0 / 1_000,
         "way": evidence.data_path,
         "curve": curve,
         "scenario": timeline.scenario,
+        "figures": figures,
         "impact": timeline.impact,
         "knobs": timeline.knobs,
-        "overview": overview::html(overview, Axes::of([overview]), &outages),
+        "overview": overview::html(overview, Axes::of([overview]), timeline.excess()),
         "focus": focus,
         "isPart": timeline.scope.is_part(),
         "command": timeline.command,

@@ -37,20 +37,17 @@ const MODULES: [&str; 6] = [
 /// # Errors
 /// Fails if the run cannot be replayed, or if the output file cannot be written.
 pub fn report(args: &ReportArgs) -> Result<String, UsageError> {
-    let ViewArgs { which, to_ms } = &args.view;
+    let ViewArgs { which, to_ms, .. } = &args.view;
     let origin = Origin::of(which)?;
     let scope = Scope { from_ms: args.from_ms, to_ms: *to_ms, is_abridged: args.from_ms.or(*to_ms).is_none() };
     let timelines = match args.no_shrink {
-        true => vec![(
-            origin.name(),
-            Timeline { command: Some(which.report_command()), ..Timeline::within(&origin, scope)? },
-        )],
+        true => vec![(origin.name(), pair::own_timeline(&origin, which, scope)?)],
         false => pair::timelines(&origin, which, scope, Some(args.for_time))?,
     };
     let first = &timelines[0].1;
     let curve = match &first.run {
         _ if first.is_truncated || !first.excess().is_empty() => None,
-        Some(run) if run.source.scenario.only.is_some() && run.options.turn.is_none() => {
+        Some(run) if run.is_shrunk() && run.options.turn.is_none() => {
             Curve::of(run, first, BISECT_RUNS, args.bisect_for).filter(Curve::is_measured)
         }
         _ => None,

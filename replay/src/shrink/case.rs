@@ -145,7 +145,7 @@ fn read(table: &Table) -> Option<Scenario> {
     Some(scenario)
 }
 
-fn table_of(scenario: &Scenario) -> Table {
+pub(super) fn table_of(scenario: &Scenario) -> Table {
     Table::try_from(scenario).expect("a scenario is TOML")
 }
 
@@ -173,6 +173,15 @@ pub fn without(table: &Table, path: &[String]) -> Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Case {
+        /// Returns a case of three members that has only steps. `rest` is their list, and further settings.
+        pub fn of_steps(rest: &str) -> Case {
+            let text = format!("name = 'a'\nnodes = 3\nworkload.ops_per_second = 0\nsteps = {rest}");
+            let scenario = catalogue::parse("", &text).expect("it is valid").scenario;
+            Case { has_only: false, ..Case::drawn(&scenario, 1, &RunOptions::default()) }
+        }
+    }
 
     #[test]
     fn every_scenario_that_is_written_out_plans_what_its_seed_did() {

@@ -45,7 +45,7 @@ fn is_read(kind: OpKind) -> bool {
 }
 
 /// Halves the thresholds that a run reaches by the volume of its writes, where the scenario sets them.
-fn halve(knobs: &mut KnobSpec) {
+pub(super) fn halve(knobs: &mut KnobSpec) {
     let KnobSpec { wal_segment_bytes, log_bytes_max, checkpoint_entries, catchup_entries, .. } = knobs;
     for (knob, min) in
         [(wal_segment_bytes, BYTES_MIN), (log_bytes_max, BYTES_MIN), (checkpoint_entries, 1), (catchup_entries, 0)]

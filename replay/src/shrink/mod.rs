@@ -1,8 +1,10 @@
 //! `detcd-replay shrink`: searches for the smallest run that violates the same invariant as a given failure.
 
+mod bulk;
 mod case;
 mod halves;
 mod passes;
+mod robust;
 mod schedule;
 mod search;
 mod steps;
@@ -21,7 +23,6 @@ use detcd_scenarios::size::Shrunk;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::RunReport;
 use detcd_sim::describe::planned;
-use detcd_sim::history::MS;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use self::case::Case;
@@ -33,8 +34,13 @@ use crate::args::ShrinkArgs;
 use crate::origin::Simulated;
 use crate::replay::{Recorded, other_build};
 
-/// On how many seeds the shrunk steps are tried, and for how long at most.
+/// How the scenario of a shrunk run begins.
+pub(crate) const HEADING: &str = "# With seed ";
+
+/// On how many seeds the shrunk steps are tried; on how many if few of those fail; and for how long at most.
 const SEEDS: u64 = 20;
+const SEEDS_IF_RARE: u64 = 200;
+const RARE_FAILURES_MAX: u64 = 4;
 const SEEDS_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// Shrinks a failure, and writes the result as a failure file and, unless it needs a crash point, as a scenario.
@@ -84,30 +90,15 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
         )));
     }
     let before = search.best.size(&search.report);
-    let may_become_steps = can_be_steps(&search.best, checker);
-    if may_become_steps {
-        search.time = args.for_time / 4 * 3;
-    }
-    search.shrink();
-    // A long run would make too many steps to read.
-    if may_become_steps && search.is_long() && search.is_over() {
-        search.time = args.for_time;
-        search.shrink_long_run();
-    }
-    let finished = !search.is_over();
-    let after = search.best.size(&search.report);
-    let (mut source, report, ending) = rerun(&search, None)?;
-    write_new(&repro, &runner::failure_of(&source, &report, &search.best.options(), ending.clone()).to_text())?;
-
-    search.time = args.for_time;
+    let finished = search.shrink_to_steps();
     let has_scenario = search.best.crash.is_none();
-    let has_steps = has_scenario && (!search.best.has_only || may_become_steps && search.turn_into_steps());
-    search.time = search.began.elapsed() + SEEDS_TIME_MAX;
-    let failing_seeds = (has_steps && !interrupt::is_requested()).then(|| search.failing_seeds(SEEDS));
+    let has_steps = has_scenario && !search.best.has_only;
+    let rates = (has_steps && !interrupt::is_requested()).then(|| search.measure_robustness());
+    let (failing_seeds, seeds_needed) = rates.map_or((None, None), |(failing, needed)| (Some(failing), needed));
     search.bar.finish_and_clear();
-    if has_steps {
-        (source, ..) = rerun(&search, failing_seeds)?;
-    }
+    let after = search.best.size(&search.report);
+    let (source, report, ending) = rerun(&search, &robustness(failing_seeds, seeds_needed))?;
+    write_new(&repro, &runner::failure_of(&source, &report, &search.best.options(), ending.clone()).to_text())?;
     if has_scenario {
         write_new(&scenario, &source.toml)?;
     }
@@ -121,8 +112,60 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
         seed: search.best.seed,
         steps: has_steps.then_some((search.best.scenario.steps.len() + search.best.scenario.sequence().len()) as u64),
         failing_seeds,
+        seeds_needed,
     };
     Ok((shrunk, ending))
+}
+
+impl Search {
+    /// Shrinks the run, turns it into steps, and makes those robust. Each phase has a share of the time. Returns
+    /// whether the run has become minimal before its time was up.
+    fn shrink_to_steps(&mut self) -> bool {
+        let time = self.time;
+        let checker = self.report.verdict.violation().map_or("", |violation| violation.checker);
+        let may_become_steps = can_be_steps(&self.best, checker);
+        // The author's own steps say what they mean to.
+        let may_change_steps = may_become_steps || self.best.scenario.program.is_none() && self.has_shrunk_steps;
+        if may_become_steps {
+            self.time = time / 5 * 2;
+        }
+        self.shrink();
+        let mut is_minimal = !self.is_over();
+        self.time = time / 5 * 4;
+        if may_become_steps && self.best.crash.is_none() && self.turn_into_steps() {
+            is_minimal = !self.is_over();
+        } else if may_become_steps && !is_minimal {
+            self.time = time;
+            self.shrink();
+            return !self.is_over();
+        }
+        self.time = time;
+        if may_change_steps && !self.best.has_only && self.best.crash.is_none() {
+            self.make_robust();
+        }
+        is_minimal
+    }
+
+    /// Returns on how many of the first seeds the best case fails, and how many seeds a regression test needs.
+    fn measure_robustness(&mut self) -> (u64, Option<u64>) {
+        self.time = self.began.elapsed() + SEEDS_TIME_MAX;
+        let failures = self.failing_seeds(&self.best, 0..SEEDS, 0).len() as u64;
+        if failures > RARE_FAILURES_MAX || self.is_long() {
+            return (failures, robust::seeds_needed(failures, SEEDS));
+        }
+        let further = self.failing_seeds(&self.best, SEEDS..SEEDS_IF_RARE, 0).len() as u64;
+        (failures, robust::seeds_needed(failures + further, SEEDS_IF_RARE))
+    }
+}
+
+/// Says how often the shrunk steps fail, if that was measured.
+pub(crate) fn robustness(failing_seeds: Option<u64>, seeds_needed: Option<u64>) -> String {
+    let Some(count) = failing_seeds else { return String::new() };
+    let test = match seeds_needed {
+        Some(needed) => format!("a regression test needs {needed}"),
+        None => "no number of seeds is known to make it a regression test".into(),
+    };
+    format!("It fails on {count} of the first {SEEDS} seeds; {test}.")
 }
 
 /// Returns whether a run of `before` events is easier to read with `after`, or has been easy to read anyway.
@@ -141,15 +184,14 @@ fn can_be_steps(Case { scenario, .. }: &Case, checker: &str) -> bool {
 }
 
 /// Returns the text of the best case and its run. A failed step has its line only in that text.
-fn rerun(search: &Search, failing_seeds: Option<u64>) -> Result<(Source, RunReport, Ending), UsageError> {
+fn rerun(search: &Search, robustness: &str) -> Result<(Source, RunReport, Ending), UsageError> {
     let best = &search.best;
     let text = best.text();
     let source_of = |report: &RunReport| -> Result<_, UsageError> {
         let ending = runner::ending_of(report).expect("only a run that fails is kept");
-        let rate =
-            failing_seeds.map_or("#".into(), |count| format!("# It fails so on {count} of the first {SEEDS} seeds."));
-        let why = runner::describe(&ending).replace(char::is_control, " ");
-        let whole = format!("# With seed {}: {why}\n{rate}\n{}\n{text}", best.seed, legend(best));
+        let why = runner::describe_from(report.impact.zero(), &ending).replace(char::is_control, " ");
+        let rate = format!("# {robustness}");
+        let whole = format!("{HEADING}{}: {why}\n{}\n{}\n{text}", best.seed, rate.trim_end(), legend(best));
         Ok((catalogue::parse("the shrunk scenario", &whole)?, report.clone(), ending))
     };
     let first = source_of(&search.report)?;
@@ -162,23 +204,20 @@ fn rerun(search: &Search, failing_seeds: Option<u64>) -> Result<(Source, RunRepo
 
 /// Shrinks a failing run for at most `time`, and returns the smallest failing run found.
 pub(crate) fn smaller(run: &Simulated, time: Duration) -> Option<Simulated> {
-    finish(run, begin(run, time, None))
+    let mut search = begin(run, time, None);
+    search.shrink_to_steps();
+    search.bar.finish_and_clear();
+    let (source, ..) = rerun(&search, "").ok()?;
+    Some(Simulated { source, seed: search.best.seed, options: search.best.options(), warning: run.warning.clone() })
 }
 
 /// Shrinks a failing run with at most `runs_max` candidates, one at a time. The result is the same on every machine.
 pub fn smaller_within(run: &Simulated, runs_max: u64) -> Option<Simulated> {
-    finish(run, Search { runs_max, ..begin(run, Duration::MAX, Some(1)) })
-}
-
-fn finish(run: &Simulated, mut search: Search) -> Option<Simulated> {
+    let mut search = Search { runs_max, ..begin(run, Duration::MAX, Some(1)) };
     search.shrink();
     search.bar.finish_and_clear();
-    Some(Simulated {
-        source: catalogue::parse("", &search.best.text()).ok()?,
-        seed: search.best.seed,
-        options: search.best.options(),
-        warning: run.warning.clone(),
-    })
+    let source = catalogue::parse("", &search.best.text()).ok()?;
+    Some(Simulated { source, seed: search.best.seed, options: search.best.options(), warning: run.warning.clone() })
 }
 
 fn begin(Simulated { source, seed, options, .. }: &Simulated, time: Duration, jobs: Option<usize>) -> Search {
@@ -191,6 +230,8 @@ fn begin(Simulated { source, seed, options, .. }: &Simulated, time: Duration, jo
     Search {
         best: Case::drawn(&source.scenario, *seed, options),
         report,
+        earlier: Vec::new(),
+        has_shrunk_steps: source.toml.starts_with(HEADING),
         runs: 0,
         runs_max: u64::MAX,
         extra_seeds: 0,
@@ -216,11 +257,11 @@ fn legend(case: &Case) -> String {
     let faults = plan.faults.iter().map(|fault| {
         let kind = format!("{}{}", fault.kind.name(), fault.kind.spell_variant(schedule.planned_variant(fault)));
         let place = String::from(plan.templates[fault.template()].place.clone());
-        (fault.start, format!("fault {}: {kind} ({place}) until {} ms", fault.id, fault.end / MS))
+        (fault.start, format!("fault {}: {kind} ({place}) until {}", fault.id, plan.zero().time(fault.end)))
     });
     let mut steps: Vec<_> = ops.chain(faults).collect();
     steps.sort();
-    steps.iter().map(|(at, what)| format!("# {:>7} ms  {what}\n", at / MS)).collect()
+    steps.iter().map(|(at, what)| format!("# {:>9}  {what}\n", plan.zero().time(*at))).collect()
 }
 
 /// Writes a new file; fails if it exists.

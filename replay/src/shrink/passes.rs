@@ -258,13 +258,19 @@ impl Search {
         self.take_first(cuts.map(|ms| best.with(|case| case.only.from_ms += ms)));
     }
 
-    pub(super) fn fewer_settings(&mut self) {
+    /// Returns the paths of the sections and fields that a smaller case may lack.
+    pub(super) fn removable_settings(&self) -> Vec<Vec<String>> {
         let mut paths = self.best.settings();
         paths.retain(|path| match &path.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             ["phases", "minority_left_behind_permille"] | ["faults"] => true,
             ["workload", field] => !self.best.has_only && *field != "ops_per_second",
             other => SECTIONS.contains(&other[0]),
         });
+        paths
+    }
+
+    pub(super) fn fewer_settings(&mut self) {
+        let mut paths = self.removable_settings();
         loop {
             let best = self.best.clone();
             let plainer = paths.iter().map(|path| best.without(path).unwrap_or_else(|| best.clone()));

@@ -2,6 +2,7 @@
 //! on the number of threads.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use detcd_sim::report::RunReport;
 use indicatif::ProgressBar;
 
 use super::case::Case;
+use super::robust::SMALL_STEPS_MAX;
 use crate::subjects::named_in;
 
 /// From this many events on, time limits a shrink, and so candidates and passes are judged by events.
@@ -26,6 +28,10 @@ const SETUP_EVENTS: u64 = 2_000;
 pub(super) struct Search {
     pub best: Case,
     pub report: RunReport,
+    /// The cases with few steps that were the best before.
+    pub earlier: Vec<Case>,
+    /// Whether the steps of the given run come from an earlier shrink, and not from an author.
+    pub has_shrunk_steps: bool,
     /// The number of candidate runs evaluated so far.
     pub runs: u64,
     pub runs_max: u64,
@@ -88,6 +94,9 @@ impl Search {
             let Some((case, report)) = result else { continue };
             self.spent_events += report.events + SETUP_EVENTS;
             if report.events <= events_max && fail_alike(&report, &self.report) {
+                if !best.has_only && best.scenario.steps.len() <= SMALL_STEPS_MAX {
+                    self.earlier.push(best.clone());
+                }
                 self.best = case.tidied();
                 self.report = report;
                 self.bar.set_message(self.best.size(&self.report).to_string());
@@ -100,13 +109,28 @@ impl Search {
         taken
     }
 
-    /// Counts the seeds below `count` on which the best case fails in the same way, until the time is up.
-    pub fn failing_seeds(&self, count: u64) -> u64 {
-        let seeds = Vec::from_iter(0..count);
-        let start_all =
-            |seeds: &[u64]| Vec::from_iter(seeds.iter().map(|&seed| start(Case { seed, ..self.best.clone() })));
-        let runs = seeds.chunks(self.jobs).flat_map(start_all).map_while(|run| self.wait(&run));
-        runs.filter(|(_, report)| way_of_failing(report) == way_of_failing(&self.report)).count() as u64
+    /// Returns the `seeds` on which `case` fails as the best case does, until the time is up. It gives up early if there
+    /// will hardly be `least` of them.
+    pub fn failing_seeds(&self, case: &Case, mut seeds: Range<u64>, least: u64) -> Vec<u64> {
+        let count = seeds.end - seeds.start;
+        let mut running = VecDeque::new();
+        let mut failing = Vec::new();
+        for tried in 1..=count {
+            running.extend(
+                seeds.by_ref().take(self.jobs - running.len()).map(|seed| start(Case { seed, ..case.clone() })),
+            );
+            let Some((run, report)) = running.pop_front().and_then(|run| self.wait(&run)) else { break };
+            if way_of_failing(&report) == way_of_failing(&self.report) {
+                failing.push(run.seed);
+            }
+            let found = failing.len() as u64;
+            // At the wanted rate, three more would have failed so far.
+            if found + (count - tried) < least || (found + 3) * count <= least * tried {
+                break;
+            }
+        }
+        running.iter().for_each(|run| drop(self.wait(run)));
+        failing
     }
 
     /// Waits for a candidate run, but only until the time limit, because a bug may make it run forever.

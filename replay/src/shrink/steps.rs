@@ -2,6 +2,7 @@
 
 use detcd_sim::scenario::{Span, Step, WorkloadSpec};
 
+use super::bulk;
 use super::case::Case;
 use super::search::Search;
 use super::transcribe::transcriptions;
@@ -10,6 +11,10 @@ use super::transcribe::transcriptions;
 const EFFORTS: [u64; 3] = [0, 3, 12];
 /// The same for the first candidates, without one of which there are no steps at all.
 const TRANSCRIPTION_EFFORTS: [u64; 3] = [0, 8, 100];
+/// A longer run is not worth reading as steps, unless fills replace most of them.
+const STEPS_MAX: usize = 300;
+/// With more steps than this, fills are tried before the steps themselves.
+const BULK_STEPS_MIN: usize = 12;
 /// The words that separate the clauses of a transaction, or of a fault.
 const SEPARATORS: [&str; 6] = ["if", "and", "then", "else", "end", "for"];
 
@@ -17,10 +22,20 @@ impl Search {
     /// Replaces the best case by one that has only steps, if one fails alike. Returns whether it has.
     pub fn turn_into_steps(&mut self) -> bool {
         let timed = transcriptions(&self.best, self.report.sim_ms);
-        let candidates = Vec::from_iter(timed.iter().map(in_sequence).chain(timed.iter().cloned()));
+        let mut candidates = Vec::from_iter(timed.iter().map(in_sequence).chain(timed.iter().cloned()));
+        let mut filled = Vec::new();
+        // The first has the most readable steps, and the last has the seed's own knobs and values.
+        for case in timed.first().into_iter().chain(timed.last()).filter(|it| it.scenario.steps.len() > BULK_STEPS_MIN)
+        {
+            filled.extend(bulk::filled(case).into_iter().flat_map(|case| [in_sequence(&case), case]));
+        }
+        candidates.retain(|case| case.scenario.steps.len() <= STEPS_MAX);
+        filled.retain(|case| case.scenario.steps.len() <= STEPS_MAX);
         let is_found = TRANSCRIPTION_EFFORTS.into_iter().any(|extra_seeds| {
+            self.extra_seeds = extra_seeds / 8;
+            let is_filled = self.take_first(filled.clone()).is_some();
             self.extra_seeds = extra_seeds;
-            self.take_first(candidates.clone()).is_some()
+            is_filled || self.take_first(candidates.clone()).is_some()
         });
         if is_found {
             self.shrink_steps();
@@ -51,11 +66,13 @@ impl Search {
             self.extra_seeds = extra_seeds;
             loop {
                 let before = self.best.clone();
+                self.take_first(bulk::filled(&self.best));
                 self.fewer_steps();
                 self.take_first([in_sequence(&self.best), self.best.with_default_phases()]);
                 self.fewer_members();
                 self.fewer_settings();
                 self.simpler_steps();
+                while self.take_first(bulk::smaller(&self.best)).is_some() {}
                 if self.best == before || self.is_over() {
                     break;
                 }
@@ -120,7 +137,7 @@ impl Search {
 }
 
 /// Returns `case` with steps that follow each other, whatever the time.
-fn in_sequence(case: &Case) -> Case {
+pub(super) fn in_sequence(case: &Case) -> Case {
     let mut case = case.clone();
     for step in &mut case.scenario.steps {
         step.at_us = None;

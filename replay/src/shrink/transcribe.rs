@@ -15,9 +15,6 @@ use toml::Table;
 
 use super::case::Case;
 
-/// A longer run is not worth reading as steps.
-const STEPS_MAX: usize = 300;
-
 struct Transcript {
     plan: Plan,
     speller: Speller,
@@ -111,7 +108,7 @@ fn transcribe(case: &Case, plan: &Plan, has_probes: bool, has_roles: bool, is_ex
     if transcript.steps.is_empty() {
         transcript.push(0, format!("sleep {}", spell_duration(plan.heal_at / MS * 1_000)), false);
     }
-    (transcript.steps.len() <= STEPS_MAX).then_some(transcript.steps)
+    Some(transcript.steps)
 }
 
 impl Transcript {

@@ -70,6 +70,7 @@ fn word_after<'a>(text: &'a str, noun: &str) -> Option<&'a str> {
 pub(super) struct Related<'a> {
     timeline: &'a Timeline,
     named: &'a BTreeSet<Subject>,
+    has_causes: bool,
     /// The keys that the violation, and its operations and watchers, name.
     keys: Vec<Subject>,
     markers: Vec<&'static str>,
@@ -86,12 +87,13 @@ pub(super) struct Related<'a> {
 }
 
 impl<'a> Related<'a> {
-    pub fn new(timeline: &'a Timeline, checker: &str, named: &'a BTreeSet<Subject>) -> Related<'a> {
+    pub fn new(timeline: &'a Timeline, checker: &str, named: &'a BTreeSet<Subject>, has_causes: bool) -> Related<'a> {
         let requests = timeline.lines.iter().flat_map(|line| &line.facts.history).map(Subject::requested_in);
         let theirs = requests.filter(|about| about.first().is_some_and(|it| named.contains(it))).flatten();
         let mut related = Related {
             timeline,
             named,
+            has_causes,
             keys: theirs.filter(|it| matches!(it, Subject::Keys(..))).collect(),
             markers: Vec::new(),
             local_markers: Vec::new(),
@@ -144,12 +146,14 @@ impl<'a> Related<'a> {
         let mut found = Vec::new();
         for event in &line.facts.history {
             match event {
-                HistoryEvent::Invoke { op, request, .. } if !self.named.contains(&Subject::Op(op.0)) => {
+                HistoryEvent::Invoke { op, request, .. }
+                    if !self.has_causes && !self.named.contains(&Subject::Op(op.0)) =>
+                {
                     self.requests.insert(op.0, describe::request(request));
                 }
                 HistoryEvent::Return { op, outcome } if let Some(request) = self.requests.remove(&op.0) => {
                     let text = format!("op {} ends: {request} → {}", op.0, describe::outcome(outcome));
-                    found.extend((is_named || self.is_marked(&text)).then_some((Part::Related, text)));
+                    found.extend(is_named.then_some((Part::Related, text)));
                 }
                 HistoryEvent::WatchOpen { watcher, .. } if self.named.contains(&Subject::Watcher(watcher.0)) => {
                     found.push((Part::Main, line.text.clone()));

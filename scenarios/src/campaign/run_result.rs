@@ -9,6 +9,8 @@ use detcd_sim::report::Costs;
 use detcd_sim::scenario::Span;
 use serde::{Deserialize, Serialize};
 
+use crate::charts::terminal;
+
 /// The result of one run: the first fields of its line in `run --json`. The field names and their order are stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunResult {
@@ -72,22 +74,21 @@ pub struct Measurements {
     pub not_tested: Vec<String>,
 }
 
-/// Formats knobs under a label, three to a line, aligned like an [`Impact`].
+/// Formats knobs under a label, aligned like an [`Impact`].
 pub fn describe_knobs(knobs: &BTreeMap<String, Span>) -> String {
     let knobs: Vec<String> = knobs.iter().map(|(name, span)| format!("{name} = {span}")).collect();
-    let lines: Vec<String> = knobs.chunks(3).map(|line| line.join(", ")).collect();
-    format!("knobs:      {}", if lines.is_empty() { "defaults".into() } else { lines.join(",\n            ") })
+    if knobs.is_empty() { "knobs:      defaults".into() } else { terminal::list("knobs:      ", &knobs) }
 }
 
 impl fmt::Display for Measurements {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Costs { messages, message_bytes, fsyncs, disk_bytes } = self.costs;
-        writeln!(f, "{}", describe_knobs(&self.knobs))?;
-        writeln!(
-            f,
-            "costs:      {messages} messages, {message_bytes} bytes; {fsyncs} fsyncs, {disk_bytes} disk bytes"
-        )?;
-        write!(f, "{}", self.impact)
+        self.impact.figures().iter().try_for_each(|(label, text)| writeln!(f, "{:<12}{text}", format!("{label}:")))?;
+        write!(f, "costs:      {messages} messages, {message_bytes} bytes; {fsyncs} fsyncs, {disk_bytes} disk bytes")?;
+        if !self.knobs.is_empty() {
+            write!(f, "\n{}", describe_knobs(&self.knobs))?;
+        }
+        self.impact.fmt_tables(f)
     }
 }
 

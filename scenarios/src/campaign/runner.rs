@@ -6,12 +6,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::time::Instant;
 
-use detcd_history::verdict::describe_violation;
+use detcd_history::verdict::describe_violation_from;
 use detcd_sim::abstract_state::StateId;
 use detcd_sim::check::{CheckConfig, Checker, Finding, Violation, ViolationKind};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::{self, RunReport, TraceLine};
 use detcd_sim::run::{self, RunOptions};
+use detcd_sim::zero::Zero;
 
 use crate::campaign::canary_checker::CanaryChecker;
 use crate::campaign::run_result::{Measurements, RunResult, Verdict};
@@ -92,7 +93,8 @@ pub fn run_seed_with(
 pub(crate) fn timed_out(source: &Source, seed: u64, at_ns: u64, began: Instant) -> RunOutcome {
     let detail = "the run does not end, and its simulated time stands still".to_string();
     let ending = Ending { kind: Verdict::Liveness, checker: TIMEOUT.into(), detail, at_ns };
-    let notice = format!("{} (seed {seed}): {}", source.scenario.name, describe(&ending));
+    let notice =
+        format!("{} (seed {seed}): {}", source.scenario.name, describe_from(Zero::of(&source.scenario, seed), &ending));
     let row = RunResult {
         scenario: source.scenario.name.clone(),
         seed,
@@ -152,7 +154,7 @@ fn finish_run(
     row.verdict = ending.kind;
     row.checker = Some(ending.checker.clone());
     row.detail = Some(ending.detail.clone());
-    let said = format!("{} (seed {seed}): {}", row.scenario, describe(&ending));
+    let said = format!("{} (seed {seed}): {}", row.scenario, describe_from(report.impact.zero(), &ending));
     let notice = match failure_of(source, &report, options, ending).write(out) {
         Ok(path) => {
             let path = path.to_string_lossy().into_owned();
@@ -233,9 +235,14 @@ pub fn describe_checker_violation(violation: &Violation) -> String {
     describe(&ending(violation))
 }
 
-/// Formats the violation that ended a run as one line: checker, simulated time, verdict and detail.
+/// Formats the violation that ended a run as one line: checker, time since the start of the run, verdict and detail.
 pub fn describe(ending: &Ending) -> String {
-    describe_violation(&ending.checker, ending.at_ns, ending.kind, &ending.detail)
+    describe_from(Zero::default(), ending)
+}
+
+/// Like [`describe`], with the time on the clock of the run's scenario.
+pub fn describe_from(zero: Zero, ending: &Ending) -> String {
+    describe_violation_from(zero, &ending.checker, ending.at_ns, ending.kind, &ending.detail)
 }
 
 /// Returns the shell command that replays the failure file at `path`.

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use detcd_sim::impact::Impact;
+use detcd_sim::impact::{Impact, thousandths};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -28,6 +28,11 @@ struct Sum {
     write_p99_ms: Option<u64>,
     /// The total of failed, indeterminate and unsent operations.
     errors: Option<u64>,
+    /// What the table shows in place of `ops`, which includes the final probes, and of the rounded percentile.
+    #[serde(skip)]
+    succeeded: Option<u64>,
+    #[serde(skip)]
+    write_p99_us: Option<u64>,
 }
 
 impl Sum {
@@ -65,6 +70,8 @@ impl Sum {
         self.write_outage_ms = self.write_outage_ms.max(other.write_outage_ms);
         self.write_p99_ms = self.write_p99_ms.max(other.write_p99_ms);
         self.errors = other.errors.map(|errors| errors + self.errors.unwrap_or(0)).or(self.errors);
+        self.succeeded = other.succeeded.map(|count| count + self.succeeded.unwrap_or(0)).or(self.succeeded);
+        self.write_p99_us = self.write_p99_us.max(other.write_p99_us);
     }
 }
 
@@ -106,6 +113,8 @@ impl Summary {
             write_outage_ms: Some(impact.write_outage_ms),
             write_p99_ms: Some(impact.write_latency_us.p99.div_ceil(1_000)),
             errors: Some(impact.errors()),
+            succeeded: Some(impact.succeeded),
+            write_p99_us: Some(impact.write_latency_us.p99),
             ..Sum::default()
         });
     }
@@ -158,7 +167,9 @@ impl Summary {
     pub fn table(&self) -> String {
         let mut lines = vec![HEAD.map(str::to_string)];
         lines.extend(self.sums.iter().map(cells));
-        lines.push(cells(&self.total()));
+        if self.sums.len() != 1 {
+            lines.push(cells(&self.total()));
+        }
         let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
         let widths: Vec<usize> = (0..HEAD.len()).map(width).collect();
         let mut text = String::new();
@@ -187,7 +198,8 @@ const HEAD: [&str; 13] = [
     "scenario",
     "runs",
     "tested",
-    "ops",
+    "succeeded",
+    "errors",
     "faults",
     "leader changes",
     "events",
@@ -195,7 +207,6 @@ const HEAD: [&str; 13] = [
     "sim/wall",
     "outage ms",
     "p99 ms",
-    "errors",
     "verdict",
 ];
 
@@ -206,15 +217,15 @@ fn cells(sum: &Sum) -> [String; HEAD.len()] {
         sum.scenario.clone(),
         sum.runs.to_string(),
         sum.counting.to_string(),
-        sum.ops.to_string(),
+        measured(sum.succeeded),
+        measured(sum.errors),
         sum.faults.to_string(),
         sum.leader_changes.to_string(),
         sum.events.to_string(),
         (sum.sim_ms / 1000).to_string(),
         speed,
         measured(sum.write_outage_ms),
-        measured(sum.write_p99_ms),
-        measured(sum.errors),
+        sum.write_p99_us.map_or("-".into(), thousandths),
         verdicts(sum),
     ]
 }
@@ -256,6 +267,9 @@ mod tests {
         summary.add(&of("swarm", Verdict::Ok), true);
         summary.add(&of("swarm", Verdict::Liveness), false);
         summary.add(&of("swarm", Verdict::Safety), true);
+        for scenario in ["calm", "swarm", "swarm", "swarm"] {
+            summary.add_impact(scenario, &Impact { succeeded: 500, ..Impact::default() });
+        }
         let table = summary.table();
         let line = |name: &str| table.lines().find(|line| line.starts_with(name)).expect("it has a line").to_string();
         assert!(line("calm").ends_with("  ok"), "{table}");

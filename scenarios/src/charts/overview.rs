@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_sim::history::{MS, Nanos};
-use detcd_sim::impact::overview::{Bar, Bucket, Outage, Overview, Series, State, duration, file_time};
+use detcd_sim::impact::overview::{Bar, Bucket, Headline, Incident, Overview, Series, State, duration};
 use detcd_sim::machine::MachineId;
 
 use super::{escaped, round_up};
@@ -21,7 +21,7 @@ const LEGEND: [(&str, &str); 10] = [
     ("Write", "write"),
     ("Other", "read or other"),
     ("Failed", "failed"),
-    ("Indeterminate", "outcome unknown"),
+    ("Indeterminate", "indeterminate"),
     ("offered", "offered load"),
     ("Leader", "leader"),
     ("Follower", "follower"),
@@ -83,28 +83,22 @@ impl Axes {
     }
 }
 
-/// Draws `overview`, and explains `outages` above it.
-pub fn html(overview: &Overview, axes: Axes, outages: &[&Outage]) -> String {
+/// Draws `overview`, and explains its incidents above it. `excess` is the message of an exceeded bound, or empty.
+pub fn html(overview: &Overview, axes: Axes, excess: &str) -> String {
     let chart = Chart { overview, axes };
-    let mut html = String::from("<ol class='outages'>");
-    for outage in outages {
-        let [when, why] = overview.explain(outage).map(|text| escaped(&text));
-        let separator = if why.is_empty() { "" } else { ": " };
-        html += &format!("<li data-from='{}' data-to='{}'><b>{when}</b>{separator}{why}</li>", outage.from, outage.to);
+    let headlines = overview.headlines(excess);
+    let mut html = format!("<h2>{}</h2><ol class='incidents'>", overview.heading(&headlines));
+    for Headline { from, to, title, lines } in &headlines {
+        let lines = String::from_iter(lines.iter().map(|line| format!("<div>{}</div>", escaped(line))));
+        html += &format!("<li data-from='{from}' data-to='{to}'><b>{}</b>{lines}</li>", escaped(title));
     }
     html += &format!("</ol><div class='chart'><div class='shade' data-end='{}'>", axes.before + axes.after);
     html += &chart.span("warmup", 0, overview.origin.min(overview.end), "");
     html += &format!("<svg viewBox='0 0 100 100' preserveAspectRatio='none'>{}</svg></div>", chart.background());
-    if overview.origin > 0 {
-        html += &chart.axis("scenario time", overview.origin, |ns| file_time(ns / MS));
-    }
+    html += &chart.axis();
     html += &chart.bars("steps", &overview.steps);
     html += &chart.bars("faults", &overview.faults);
-    for (label, is_of_writes) in [("no writes", true), ("no reads", false)] {
-        let own = (1..).zip(outages).filter(|(_, outage)| outage.is_of_writes == is_of_writes);
-        let spans = own.map(|(number, it)| chart.span("outage", it.from, it.to, &number.to_string()));
-        html += &strip(label, 16, &String::from_iter(spans));
-    }
+    html += &chart.incidents(&headlines);
     html += &chart.latencies();
     html += &chart.load("writes/s", 0, Series::Write);
     html += &chart.load("others/s", 1, Series::Other);
@@ -115,8 +109,7 @@ pub fn html(overview: &Overview, axes: Axes, outages: &[&Outage]) -> String {
         &String::from_iter(alarms.map(|(from, to, it)| chart.span("alarm", from, to, it.as_str_name()))),
     );
     let machines = BTreeSet::from_iter(overview.buckets.iter().flat_map(|bucket| bucket.members.keys()));
-    html.extend(machines.into_iter().map(|machine| chart.member(*machine)));
-    html += &chart.axis("run time, ms", 0, |ns| (ns / MS).to_string());
+    html.extend(machines.into_iter().map(|machine| chart.member(*machine) + &chart.errors(*machine)));
     html += "</div><p class='legend faint'>";
     html.extend(LEGEND.map(|(class, meaning)| format!(" <span><i class='{class}'></i>{meaning}</span>")));
     html + &format!(", full height at {} entries. Latency is drawn where an operation was due.</p>", axes.lag)
@@ -155,7 +148,7 @@ impl Chart<'_> {
     fn span(&self, class: &str, from: Nanos, to: Nanos, text: &str) -> String {
         let left = self.x(from);
         let width = self.x(to) - left;
-        let title = format!("{text} from {} for {}", self.overview.time(from), duration(to - from));
+        let title = format!("{text} from {} for {}", self.overview.zero().time(from), duration(to - from));
         let text = if width < LETTER_WIDTH * text.len() as f64 { "" } else { text };
         format!("<span class='span {class}' style='left:{left:.2}%;width:{width:.2}%' title='{title}'>{text}</span>")
     }
@@ -173,13 +166,41 @@ impl Chart<'_> {
         format!("<path d='{path}'/>")
     }
 
-    fn axis(&self, label: &str, zero: Nanos, format: fn(Nanos) -> String) -> String {
+    fn axis(&self) -> String {
         let least = (self.axes.before + self.axes.after) / 9;
         let unit = if least > 50_000 * MS { 60_000 * MS } else { MS };
         let step = round_up(least / unit) * unit;
-        let ticks = (0..).map(|count| count * step).take_while(|ns| self.x(zero + ns) < 96.0);
-        let tick = |ns| format!("<span class='tick' style='left:{:.2}%'>{}</span>", self.x(zero + ns), format(ns));
-        strip(label, 16, &String::from_iter(ticks.map(tick)))
+        let first = self.overview.origin % step;
+        let ticks = (0..).map(|count| first + count * step).take_while(|at| self.x(*at) < 96.0);
+        let zero = self.overview.zero();
+        let tick = |at| format!("<span class='tick' style='left:{:.2}%'>{}</span>", self.x(at), zero.time(at));
+        strip("time", 16, &String::from_iter(ticks.map(tick)))
+    }
+
+    /// Draws all incidents, and numbers those that `headlines` explain.
+    fn incidents(&self, headlines: &[Headline]) -> String {
+        let is_listed = |interval: &(Nanos, Nanos)| headlines.iter().any(|it| (it.from, it.to) == *interval);
+        let others = self.overview.incidents.iter().map(Incident::interval).filter(|interval| !is_listed(interval));
+        let others = others.take(BARS_MAX).map(|(from, to)| self.span("incident", from, to, ""));
+        let listed =
+            (1..).zip(headlines).map(|(number, it)| self.span("incident", it.from, it.to, &number.to_string()));
+        strip("incidents", 16, &String::from_iter(others.chain(listed)))
+    }
+
+    /// Draws the errors of the operations that waited for a member. All members have the same scale.
+    fn errors(&self, machine: MachineId) -> String {
+        let buckets = &self.overview.buckets;
+        let errors = |bucket: &Bucket| bucket.errors.get(&machine).copied();
+        let total: u64 = buckets.iter().filter_map(errors).sum();
+        if total == 0 {
+            return String::new();
+        }
+        let most = buckets.iter().flat_map(|bucket| bucket.errors.values().copied()).max().unwrap_or(1);
+        let bar = |(from, to, count): (Nanos, Nanos, u64)| {
+            format!("M{:.2} 100V{}H{:.2}V100Z", self.x(from), 70 - count * 70 / most, self.x(to))
+        };
+        let path = String::from_iter(self.stretches(errors).into_iter().map(bar));
+        strip(&format!("<small class='faint'>{total} errors</small>"), 14, &plot([("errors".into(), path)]))
     }
 
     /// Draws the longest bars first, each in the first line that has space for its label. The others share the last.
@@ -210,7 +231,7 @@ impl Chart<'_> {
                 if bar.has_failed { " warning" } else { "" },
                 right - left,
                 line * 16,
-                self.overview.time(bar.from),
+                self.overview.zero().time(bar.from),
                 duration(bar.to - bar.from),
                 if free.is_some() { escaped(&text) } else { String::new() },
             );

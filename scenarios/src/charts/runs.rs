@@ -5,7 +5,7 @@ use std::path::Path;
 
 use detcd_sim::impact::Impact;
 
-use super::figures::{FIGURES, Runs, rounded};
+use super::figures::{FIGURES, Runs, STATISTICS};
 use super::overview::{self, Axes};
 use super::{BEGINNING, STYLE, escaped, round_up, unwritten};
 use crate::campaign::results::{RunRecord, kind_of_reason};
@@ -134,7 +134,7 @@ impl Page {
         );
         html.extend(notes.iter().map(|note| format!("<p class='warning'>{}</p>", escaped(note))));
         html += &self.failures();
-        html += "<section><h2>A dot is a run, or a percentile of many. Numbers: median (marked) / maximum</h2>";
+        html += &format!("<section><h2>A dot is a run, and a line the median. The numbers are the {STATISTICS}.</h2>");
         html += &format!(
             "<div class='figures'>{}</div></section>\n",
             String::from_iter((0..FIGURES.len()).map(|it| self.figure(it)))
@@ -157,26 +157,29 @@ impl Page {
 
     /// Draws the distribution of the figure at `index` for each group, on one axis.
     fn figure(&self, index: usize) -> String {
-        let measured = self.groups.iter().filter(|group| group.figures.count() > 0);
-        let highest = measured.clone().map(|group| group.figures.summary(index)[2]).fold(0.0, f64::max);
+        let mut rows = Vec::new();
+        for Group { label, figures, .. } in self.groups.iter().filter(|group| group.figures.count() > 0) {
+            rows.push(("", label, figures));
+            rows.extend(figures.regions_of(index).map(|(name, runs)| ("region", name, runs)));
+        }
+        let highest = rows.iter().map(|(.., runs)| runs.summary(index)[2]).fold(0.0, f64::max);
         if highest == 0.0 {
             return String::new();
         }
         let step = round_up((highest / 5.0).ceil() as u64) as f64;
         let top = (highest / step).ceil() * step;
         let mut html = format!("<figure><figcaption>{}</figcaption>", FIGURES[index].1);
-        for group in measured {
+        for (class, label, runs) in rows {
             let dot = |(place, value)| format!("M{:.1} {}h0", value * 100.0 / top, 3 + place * 3 % 7);
-            let dots = String::from_iter(group.figures.quantiles(index, DOTS_MAX).into_iter().enumerate().map(dot));
-            let [median, _, max] = group.figures.summary(index);
+            let dots = String::from_iter(runs.quantiles(index, DOTS_MAX).into_iter().enumerate().map(dot));
+            let [median, ..] = runs.summary(index);
             html += &format!(
-                "<label>{}</label><svg viewBox='0 0 100 12' preserveAspectRatio='none'>\
+                "<label class='{class}'>{}</label><svg viewBox='0 0 100 12' preserveAspectRatio='none'>\
                  <path class='dots Write' d='{dots}'/><path class='line offered' d='M{:.1} 0V12'/></svg>\
-                 <span>{} / {}</span>",
-                escaped(&group.label),
+                 <span>{}</span>",
+                escaped(label),
                 median * 100.0 / top,
-                rounded(median),
-                rounded(max),
+                runs.cell(index),
             );
         }
         html + &format!("<small class='faint'><span>0</span><span>{top}</span></small></figure>\n")
@@ -189,17 +192,15 @@ impl Page {
         let axes = Axes::of(worst.clone().filter_map(|(_, record)| overview_of(record)));
         for (group, record) in worst {
             let row = &record.row;
-            let outage = impact(record).map(|it| format!(", longest write outage {} ms", it.write_outage_ms));
             html += &format!(
-                "<section><h3>{}: seed {} is the worst of {} ({}{})</h3><code>{}</code>",
+                "<section><h3>{}: seed {} is the worst of {} ({})</h3><code>{}</code>",
                 escaped(&group.label),
                 row.seed,
                 group.runs,
                 escaped(&row.checker.as_ref().map_or("passed".into(), |checker| format!("{checker} violated"))),
-                outage.unwrap_or_default(),
                 escaped(&group.command(record)),
             );
-            html.extend(overview_of(record).map(|it| overview::html(it, axes, &it.notable_outages(row.excess()))));
+            html.extend(overview_of(record).map(|it| overview::html(it, axes, row.excess())));
             html += "</section>\n";
         }
         html

@@ -1,35 +1,66 @@
 //! Draws the overview of a run as a few lines of text.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 
-use detcd_sim::history::MS;
-use detcd_sim::impact::overview::{Bucket, Overview, State, duration, file_time};
+use detcd_sim::impact::overview::{Bucket, Headline, Overview, State};
 
-const COLUMNS_MAX: usize = 64;
+/// The width that text is wrapped to.
+pub const WIDTH: usize = 100;
+const COLUMNS_MAX: usize = 72;
 const BLOCKS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// Explains the notable outages, after a chart if stdout is a terminal. `excess` is the message of an exceeded bound.
+/// Explains the incidents, and then draws a chart if stdout is a terminal. Each ends with an empty line. `excess` is
+/// the message of an exceeded bound.
 pub fn summary(overview: &Overview, excess: &str) -> String {
     let chart = if io::stdout().is_terminal() { chart(overview) + "\n" } else { String::new() };
-    chart + &outages(overview, excess, u64::MAX)
+    format!("{}\n{chart}", incidents(overview, &overview.headlines(excess)))
 }
 
-/// Explains the notable outages that have begun by the time `until`.
-pub fn outages(overview: &Overview, excess: &str, until: u64) -> String {
-    let begun = overview.notable_outages(excess).into_iter().filter(|outage| outage.from <= until);
-    let lines = |[when, why]: [String; 2]| if why.is_empty() { when + "\n" } else { format!("{when}:\n  {why}\n") };
-    begun.map(|outage| lines(overview.explain(outage))).collect()
+/// Formats headlines under their heading.
+pub fn incidents(overview: &Overview, headlines: &[Headline]) -> String {
+    let mut text = overview.heading(headlines) + "\n";
+    for Headline { title, lines, .. } in headlines {
+        text += &(wrapped("", 4, title.split(' ')) + "\n");
+        text.extend(lines.iter().map(|line| wrapped("  ", 4, line.split(' ')) + "\n"));
+    }
+    text
 }
 
-/// Draws the completed writes, the highest latency, the leader and the faults.
+/// Formats `items` with commas after `label`. Further lines are aligned with the first item.
+pub fn list(label: &str, items: &[String]) -> String {
+    let last = items.len().saturating_sub(1);
+    let items = items.iter().enumerate().map(|(index, item)| format!("{item}{}", if index < last { "," } else { "" }));
+    wrapped(label, label.len(), items)
+}
+
+/// Joins `words` after `start`, and continues with this indentation where a line would become too wide.
+pub fn wrapped(start: &str, indent: usize, words: impl Iterator<Item = impl AsRef<str>>) -> String {
+    let mut text = start.to_string();
+    let mut column = start.chars().count();
+    for (index, word) in words.enumerate() {
+        let length = word.as_ref().chars().count();
+        if index > 0 && column + 1 + length > WIDTH {
+            text += &format!("\n{:indent$}", "");
+            column = indent;
+        } else if index > 0 {
+            text.push(' ');
+            column += 1;
+        }
+        text += word.as_ref();
+        column += length;
+    }
+    text
+}
+
+/// Draws the completed writes, the highest latency, the leader, the faults, and the errors at each member.
 pub fn chart(overview: &Overview) -> String {
     let count = overview.buckets.len().div_ceil(COLUMNS_MAX).max(1);
     let width = count as u64 * overview.bucket_ns;
     let columns = overview.coarser(count);
     let highest = |value: fn(&Bucket) -> u64| columns.iter().map(value).max().unwrap_or(0);
-    let blocks = |value: fn(&Bucket) -> u64| -> String {
-        let top = highest(value).max(1);
-        columns.iter().map(|column| BLOCKS[(value(column) * 8).div_ceil(top) as usize]).collect()
+    let blocks = |value: &dyn Fn(&Bucket) -> u64, top: u64| -> String {
+        columns.iter().map(|column| BLOCKS[(value(column) * 8).div_ceil(top.max(1)) as usize]).collect()
     };
     let writes: fn(&Bucket) -> u64 = |column| column.completed[0];
     let leader = |column: &Bucket| {
@@ -45,14 +76,24 @@ pub fn chart(overview: &Overview) -> String {
         None if overview.faults.iter().any(|it| it.from < (index + 1) * width && it.to >= index * width) => 'x',
         None => ' ',
     };
-    let start = ((overview.origin / width) as usize).min(columns.len());
-    let end = file_time(overview.end.saturating_sub(overview.origin) / MS);
-    let rows = [
-        ("writes/s", blocks(writes), format!("max {}", highest(writes) * 1_000 * MS / width)),
-        ("latency", blocks(Bucket::slowest_us), format!("max {}", duration(highest(Bucket::slowest_us) * 1_000))),
-        ("leader", columns.iter().map(leader).collect(), String::new()),
-        ("faults", (0..).zip(&columns).map(fault).collect(), String::new()),
-        ("at", format!("{:start$}0s {end:>1$}", "", columns.len().saturating_sub(start + 3)), String::new()),
+    let slowest_us = highest(Bucket::slowest_us);
+    let mut rows = vec![
+        ("writes".into(), blocks(&writes, highest(writes)), String::new()),
+        ("latency".into(), blocks(&Bucket::slowest_us, slowest_us), String::new()),
+        ("leader".into(), columns.iter().map(leader).collect(), String::new()),
+        ("faults".into(), (0..).zip(&columns).map(fault).collect(), String::new()),
     ];
-    rows.map(|(label, row, top)| format!("{label:<9}{row} {top}").trim_end().to_string() + "\n").concat()
+    let most_errors = highest(|column| column.errors.values().copied().max().unwrap_or(0));
+    for machine in BTreeSet::from_iter(columns.iter().flat_map(|column| column.errors.keys())) {
+        let errors = |column: &Bucket| column.errors.get(machine).copied().unwrap_or(0);
+        let total: u64 = columns.iter().map(errors).sum();
+        rows.push((format!("errors {machine}"), blocks(&errors, most_errors), total.to_string()));
+    }
+    let start = ((overview.origin / width) as usize).min(columns.len());
+    let end = overview.zero().time(overview.end);
+    let axis = format!("{:start$}0s {end:>1$}", "", columns.len().saturating_sub(start + 3));
+    rows.push(("at".into(), axis, String::new()));
+    let line =
+        |(label, row, total): (String, String, String)| format!("{label:<12}{row} {total}").trim_end().to_string();
+    rows.into_iter().map(|row| line(row) + "\n").collect()
 }

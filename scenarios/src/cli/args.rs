@@ -7,6 +7,7 @@ use clap::{Args, Parser, Subcommand};
 pub use detcd_history::export::Tool;
 use detcd_history::import::Origin;
 use detcd_sim::machine::MachineId;
+use detcd_sim::zero::ScenarioTime;
 
 use super::delegate::Delegated;
 use crate::campaign::seeds::{SeedRange, Shard, parse_seed, parse_seeds, parse_shard};
@@ -82,11 +83,18 @@ pub struct CrashPointsArgs {
     /// Simulated machine to crash, such as m2 or 2
     #[arg(long, value_name = "M", default_value_t = MachineId::at(0), allow_hyphen_values = true)]
     pub node: MachineId,
-    /// Skip crash points before this simulated time, in milliseconds
+    /// Skip crash points before this time of the scenario, such as 3.4s
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "from_ms")]
+    pub since: Option<ScenarioTime>,
+    /// Skip crash points at or after this time of the scenario
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "to_ms")]
+    pub until: Option<ScenarioTime>,
+    /// Like --since, but in milliseconds from the start of the run, as in JSON
     #[arg(long, value_name = "MS", default_value_t = 0, value_parser = parse_ms, allow_hyphen_values = true)]
+    #[arg(hide_short_help = true)]
     pub from_ms: u64,
-    /// Skip crash points at or after this simulated time, in milliseconds
-    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
+    /// Like --until, but in milliseconds from the start of the run
+    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true, hide_short_help = true)]
     pub to_ms: Option<u64>,
     /// Maximum number of runs. If there are more combinations of crash point and post-crash disk state, test an evenly
     /// spaced sample

@@ -11,6 +11,7 @@ use detcd_sim::disk::{Image, images};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::RunReport;
 use detcd_sim::run::{CrashPoint, Moment, RunOptions};
+use detcd_sim::zero::Zero;
 use serde_json::json;
 
 use crate::campaign::aggregate::Aggregate;
@@ -99,18 +100,22 @@ pub fn check_machine(machine: MachineId, source: &Source) -> Result<(), UsageErr
 /// Simulates the run without an injected crash. It must pass, and must have crash points in the time window.
 fn run_baseline(source: &Source, args: &CrashPointsArgs) -> Result<RunReport, UsageError> {
     let ns = |ms: u64| ms.saturating_mul(1_000_000);
-    let window = ns(args.from_ms)..args.to_ms.map_or(u64::MAX, ns);
+    let zero = Zero::of(&source.scenario, args.seed);
+    let from_ms = args.since.map_or(args.from_ms, |time| zero.run_ms(time));
+    let to_ms = args.until.map(|time| zero.run_ms(time)).or(args.to_ms);
+    let window = ns(from_ms)..to_ms.map_or(u64::MAX, ns);
     if window.is_empty() {
-        return Err(UsageError(format!("--from-ms {} is not before --to-ms", args.from_ms)));
+        let [from, to] = [window.start, window.end].map(|at| zero.time(at));
+        return Err(UsageError(format!("the interval from {from} to {to} is empty")));
     }
     let base = runner::simulate_listing_crash_points(source, args.seed, args.node, window);
     if let Some(ending) = runner::ending_of(&base) {
-        let violation = runner::describe(&ending);
+        let violation = runner::describe_from(zero, &ending);
         return Err(UsageError(format!("this seed fails without a crash injected (see detcd-sim run): {violation}")));
     }
     if base.moments.is_empty() {
-        let (machine, sim_ms) = (args.node, base.sim_ms);
-        return Err(UsageError(format!("{machine} does nothing in this window; the run lasts {sim_ms} ms")));
+        let end = zero.time(ns(base.sim_ms));
+        return Err(UsageError(format!("{} does nothing in this window; the run ends at {end}", args.node)));
     }
     Ok(base)
 }

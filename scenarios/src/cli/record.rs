@@ -37,6 +37,7 @@ impl<'a, W: Write> Recorder<'a, W> {
             has_users: config.token_ttl.is_some(),
             has_faults: false,
             server_version: None,
+            warmup: 0,
         };
         let writer = Writer::begin(to, &header).map_err(|error| *failed = Some(error)).ok();
         Recorder { members: config.members.clone(), left_out: BTreeSet::new(), writer, failed }
@@ -138,7 +139,8 @@ fn simulated(args: &RecordArgs, scenario: &str, seed: u64) -> Result<Verdict, Us
         Err(error) => return Err(refused(error)),
     }
     let ending = runner::ending_of(&report);
-    let said = ending.as_ref().map_or("all invariants held".to_string(), runner::describe);
+    let said =
+        ending.as_ref().map_or("all invariants held".to_string(), |it| runner::describe_from(report.impact.zero(), it));
     let _ = writeln!(io::stderr(), "{said}");
     Ok(ending.map_or(Verdict::Ok, |ending| ending.kind))
 }

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use detcd_sim::history::MS;
 use detcd_sim::prng::{below, nth};
 use detcd_sim::scenario::Mix;
 use indicatif::ProgressBar;
@@ -116,7 +117,7 @@ fn execute(
                 .say(&format!("{}: the mix also has {added} by default; `others = 0` disables them", scenario.name));
         }
     }
-    let has_overview = args.html.is_some() || reporter.is_single && !args.json;
+    let has_overview = args.html.is_some() || reporter.is_single;
     let is_single = reporter.is_single;
     let timeout = args.timeout.unwrap_or(progress::TIMEOUT_DEFAULT);
     let make = |index: usize, seed| {
@@ -208,7 +209,19 @@ fn opening_line(plan: &Plan, sources: &[Source]) -> String {
         [only] => only.scenario.name.clone(),
         all => format!("{} scenarios", all.len()),
     };
-    format!("{scenarios}, {seeds}{shard}, {} in parallel{time}", plan.jobs)
+    let at_once = plan.runs().unwrap_or(u64::MAX).min(plan.jobs as u64);
+    let parallel = if at_once > 1 { format!(", {at_once} in parallel") } else { String::new() };
+    format!("{scenarios}, {seeds}{shard}{parallel}{time}")
+}
+
+/// Formats a single run: what its clients suffered, its figures, and its verdict.
+fn first_screen(RunOutcome { row, measured, .. }: &RunOutcome, record: &results::RunRecord) -> String {
+    let overview = measured.impact.overview.as_ref().map(|overview| terminal::summary(overview, row.excess()));
+    let verdict = if record.why_inconclusive().is_some() { "inconclusive" } else { row.verdict.word() };
+    let changes = format!("{} leader change{}", row.leader_changes, if row.leader_changes == 1 { "" } else { "s" });
+    let end = measured.impact.zero().time(row.sim_ms * MS);
+    let totals = format!("{changes} and {} events until {end}", row.events);
+    format!("\n{}{measured}\n\n{verdict}: {totals}", overview.unwrap_or_default())
 }
 
 /// Stores the results of a campaign as they arrive, and prints failures, progress and the summary.
@@ -315,10 +328,7 @@ impl Reporter {
             let line = serde_json::to_string(&record).expect("a run is JSON");
             self.bar.suspend(|| self.print(&line));
         } else if self.is_single {
-            self.say(&format!("\n{}\n", outcome.measured));
-            let summary =
-                outcome.measured.impact.overview.as_ref().map(|it| terminal::summary(it, record.row.excess()));
-            summary.iter().filter(|text| !text.is_empty()).for_each(|text| self.say(text));
+            self.say(&first_screen(outcome, &record));
         }
         // A failure is printed only for the first seed that has its signature.
         if let Some(notice) = outcome.notice.as_ref().filter(|_| is_new) {
@@ -367,7 +377,7 @@ impl Reporter {
     fn write_html(&self, args: &RunArgs, sources: &[Source], out: &Path) -> Result<(), UsageError> {
         let Some((page, path)) = self.page.as_ref().zip(args.html.as_ref()) else {
             if self.is_single && !self.json {
-                self.say("\nfor a report with charts and a timeline, add --html FILE");
+                self.say("for a report with charts and a timeline, add --html FILE");
             }
             return Ok(());
         };
@@ -393,7 +403,11 @@ impl Reporter {
         if (is_campaign || args.deny_inconclusive) && !is_cut_short {
             self.aggregate.check_minimums(&args.at_least);
         }
-        self.say(self.aggregate.text(is_campaign).trim_end());
+        if self.is_single && !self.json && !is_campaign {
+            self.aggregate.lacking().iter().for_each(|what| self.say(&format!("inconclusive: {what}")));
+        } else {
+            self.say(self.aggregate.text(is_campaign).trim_end());
+        }
         if let Some((mut suite, path)) = self.junit.take().zip(args.junit.as_ref()) {
             let lacking = self.aggregate.lacking().join("; ");
             if !lacking.is_empty() {

@@ -13,6 +13,7 @@ use detcd_core::api::Response;
 use detcd_sim::check::dialect::{Dialect, Difference};
 use detcd_sim::check::{Finding, Violation};
 use detcd_sim::history::{HistoryEvent, Outcome};
+use detcd_sim::zero::Zero;
 use serde::Serialize;
 
 use crate::format::{BadLine, Gaps, Header, Line, Reader, What};
@@ -20,7 +21,7 @@ use crate::import::{Origin, jepsen, robustness};
 use crate::input;
 use crate::linearizability::{self, Counterexample, UNDECIDED, Unchecked};
 use crate::streaming::StreamingChecker;
-use crate::verdict::{Verdict, describe_violation};
+use crate::verdict::{Verdict, describe_violation_from};
 
 /// The exit status of an inconclusive check: no violation was found, but the history could not be checked properly. A
 /// campaign that did too little work exits with the same status.
@@ -65,6 +66,8 @@ pub struct CheckReport {
     has_faults: bool,
     #[serde(skip)]
     dialect: Dialect,
+    #[serde(skip)]
+    warmup: u64,
     #[serde(skip)]
     refused: u64,
     /// The violation, formatted for display.
@@ -116,7 +119,13 @@ impl CheckReport {
         self.unjudged.retain(|_, count| *count > 0);
         if let Some(violation) = violation {
             (self.verdict, self.violated_at_ns) = (Verdict::of(violation.kind), violation.at);
-            self.violation_text = describe_violation(violation.checker, violation.at, self.verdict, &violation.detail);
+            self.violation_text = describe_violation_from(
+                Zero(self.warmup),
+                violation.checker,
+                violation.at,
+                self.verdict,
+                &violation.detail,
+            );
             (self.checker, self.detail) = (Some(violation.checker.to_string()), Some(violation.detail));
             self.finding = violation.finding;
         } else if self.acknowledged + self.refused + self.events == 0 {
@@ -142,7 +151,7 @@ impl fmt::Display for CheckReport {
         write!(f, "{ops} operations, {acknowledged} of them acknowledged and {unknown} of unknown outcome; ")?;
         write!(f, "{revisions} revisions, {events} watched events")?;
         if self.has_faults || *deaths > 0 {
-            write!(f, ", {deaths} member crashes")?;
+            write!(f, ", {deaths} member exits")?;
         }
         self.by_key.iter().try_for_each(|why| write!(f, "\n  checked key by key, because {why}"))?;
         self.unjudged.iter().try_for_each(|(what, count)| write!(f, "\n  not checked: {what}: {count}"))
@@ -185,6 +194,7 @@ fn check_in_one_pass(mut reader: Reader<impl BufRead>) -> Result<CheckReport, Ba
         (StreamingChecker::new(reader.header()), Gaps::default(), CheckReport::default());
     checked.has_faults = reader.header().has_faults;
     checked.dialect = reader.header().dialect();
+    checked.warmup = reader.header().warmup;
     while let Some(line) = reader.next() {
         let (line, mut created) = (line?, None);
         checked.lines = reader.lines();
@@ -235,6 +245,7 @@ fn check_in_one_pass(mut reader: Reader<impl BufRead>) -> Result<CheckReport, Ba
 
 fn by_key(mut checked: CheckReport, header: &Header, lines: &[Line], numbers: &[u64]) -> CheckReport {
     checked.has_faults = header.has_faults;
+    checked.warmup = header.warmup;
     lines.iter().for_each(|line| checked.count(line));
     checked.unjudged.insert("answers, for their versions, counts and order of keys", checked.acknowledged);
     checked.unjudged.insert("reasons of refusals", checked.refused);

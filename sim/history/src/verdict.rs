@@ -1,6 +1,7 @@
 //! The verdict of a simulated run or of a checked history, and the one-line description of a violation.
 
 use detcd_sim::check::ViolationKind;
+use detcd_sim::zero::Zero;
 use serde::{Deserialize, Serialize};
 
 /// The verdict of a simulated run or a checked history. The variants are ordered from best to worst.
@@ -51,8 +52,13 @@ impl Verdict {
 
 /// Formats a violation as one line: the checker, the time (given in nanoseconds), the verdict and the detail.
 pub fn describe_violation(checker: &str, at_ns: u64, verdict: Verdict, detail: &str) -> String {
-    let (ms, ns) = (at_ns / 1_000_000, at_ns % 1_000_000);
-    format!("{checker} violated at {ms}.{ns:06} ms ({}): {detail}", verdict.word())
+    describe_violation_from(Zero::default(), checker, at_ns, verdict, detail)
+}
+
+/// Like [`describe_violation`], with the time on the clock of a scenario.
+#[doc(hidden)]
+pub fn describe_violation_from(zero: Zero, checker: &str, at_ns: u64, verdict: Verdict, detail: &str) -> String {
+    format!("{checker} violated at {} ({}): {detail}", zero.exact(at_ns), verdict.word())
 }
 
 #[cfg(test)]

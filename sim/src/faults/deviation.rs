@@ -113,6 +113,8 @@ impl Outcomes {
                     add(&format!("{what}; {struck} of {starts_min} repetitions had one"), 2 * struck < starts_min);
                 }
                 Some(what) if !(is_drawn && has_struck) => add(what, true),
+                // A rate that may be 0 asks for no strike.
+                None if spec.per_minute.is_some_and(|rate| rate.min == 0) => {}
                 None if own.len() < starts_min && !spec.is_off() => add(never, true),
                 _ => {}
             }

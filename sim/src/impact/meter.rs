@@ -10,7 +10,7 @@ use detcd_core::proto::etcdserverpb::{TxnRequest, WatchResponse, request_op::Req
 use detcd_core::types::Revision;
 
 use super::outages::{Background, Fault};
-use super::overview::{Collector, Outage, Sample};
+use super::overview::{Attempt, Collector, Outage, Sample};
 use super::recovery::Recoveries;
 use super::sampling::DueTimes;
 use super::tally::{Class, End, Tally};
@@ -22,9 +22,10 @@ use crate::plan::Plan;
 use crate::scenario::{FaultKind, FaultSpec};
 use crate::sorted::{SortedMap, SortedSet};
 use crate::workload::{OpKind, PlannedOp};
+use crate::zero::Zero;
 
 /// How many outages of each class an overview explains.
-const EXPLAINED_MAX: usize = 8;
+const EXPLAINED_MAX: usize = 64;
 
 /// Accumulates the [`Impact`] of a run. It leaves out the first election: the time until a member is ready, an
 /// operation succeeds or a fault starts.
@@ -77,9 +78,15 @@ struct Tallies {
 }
 
 impl Tallies {
+    /// Returns the index of the region of an operation. Equal names have one index.
+    fn region_of(&self, due: Due) -> Option<usize> {
+        let name = &self.names[(due.planned?.1 as usize).checked_rem(self.names.len())?];
+        self.names.iter().position(|other| other == name)
+    }
+
     /// Returns the tallies in which an operation counts.
     fn of(&mut self, due: Due) -> impl Iterator<Item = &mut Tally> {
-        let index = due.planned.and_then(|(_, client)| (client as usize).checked_rem(self.names.len()));
+        let index = self.region_of(due);
         [&mut self.all].into_iter().chain(index.and_then(|index| self.regions.get_mut(&self.names[index])))
     }
 }
@@ -155,6 +162,28 @@ impl Meter {
         }
     }
 
+    /// Notes that a call waits for this member from now on.
+    pub fn attempt(&mut self, at: Nanos, op: OpId, machine: MachineId) {
+        if let Some(collector) = &mut self.collector {
+            collector.begin_attempt(at, op, machine);
+        }
+    }
+
+    /// Gives a fault that has started its label.
+    pub fn label_fault(&mut self, number: usize, label: &str) {
+        self.background.faults.entry(number).and_modify(|fault| fault.label = label.into());
+    }
+
+    /// Notes that a fault has had no effect.
+    pub fn dismiss_fault(&mut self, number: usize) {
+        self.background.faults.entry(number).and_modify(|fault| fault.had_no_effect = true);
+    }
+
+    /// Sets the zero of the scenario's clock, for a history that has no plan.
+    pub fn set_zero(&mut self, zero: Zero) {
+        self.tallies.all.counts.warmup_ms = zero.0 / MS;
+    }
+
     /// Makes a new meter keep figures for each region of `plan`, too.
     pub fn add_regions(&mut self, plan: &Plan) {
         let names = plan.workload.regions.clone();
@@ -190,13 +219,13 @@ impl Meter {
     /// Adds a call that is in no history, because its client gave up connecting at `at`. It counts as failed.
     pub fn add_unconnected(&mut self, due: Due, at: Nanos, request: &Request) {
         let call = self.invoke(due, at, request);
-        self.complete(call, at, &Outcome::Failed(Status::Stopped));
+        self.complete(call, at, &Outcome::Failed(Status::Stopped), None);
     }
 
     /// Like [`Meter::finish`], but also accounts for each operation of `plan` that was due. `is_assigned` says which of
     /// them the runner would have assigned. The requests of the others, such as lock sessions, count when sent.
     pub fn finish_plan(mut self, now: Nanos, plan: &Plan, is_assigned: impl Fn(&PlannedOp) -> bool) -> Impact {
-        self.tallies.all.counts.warmup_ms = plan.script.begins_at / MS;
+        self.set_zero(plan.zero());
         let load_end = plan.heal_at.min(now);
         let is_timed = |spec: &&FaultSpec| plan.has_exact_faults && spec.per_minute.is_none() && spec.when.is_none();
         let repeats = |spec: &FaultSpec| spec.at_ms.as_ref().is_some_and(|times| times.len() > 1);
@@ -210,12 +239,12 @@ impl Meter {
                 OpKind::Watch { .. } => End::Failed,
                 // Its client took it up, but got no connection or no token for it.
                 _ if self.assigned.contains_key(&OpId(op.id)) => {
-                    self.add(op.into(), class_of_kind(op.kind), op.at, End::Failed);
+                    self.add(op.into(), class_of_kind(op.kind), op.at, End::Failed, None);
                     continue;
                 }
                 _ => End::Unsent,
             };
-            self.add(op.into(), class_of_kind(op.kind), self.last_end.max(load_end).max(op.at), end);
+            self.add(op.into(), class_of_kind(op.kind), self.last_end.max(load_end).max(op.at), end, None);
         }
         self.finish(now)
     }
@@ -232,6 +261,7 @@ impl Meter {
             // A probe is pinned to one member, which may lag although the cluster is available. So only its success
             // counts, as the end of an outage.
             HistoryEvent::Return { op, outcome } if PROBES.contains(&op.0) => {
+                self.end_attempts(at, *op);
                 if let Some(Call { class: Some(class), sent_at, .. }) = self.open.remove(op)
                     && let Outcome::Ok(_) = outcome
                 {
@@ -244,9 +274,10 @@ impl Meter {
                 self.open.insert(*op, call);
             }
             HistoryEvent::Return { op, outcome } => {
+                let attempt = self.end_attempts(at, *op);
                 if let Some(call) = self.open.remove(op) {
                     self.follow_lease(call, at, outcome);
-                    self.complete(call, at, outcome);
+                    self.complete(call, at, outcome, attempt);
                 }
             }
             HistoryEvent::Revision { revision, .. } => _ = self.committed_at.insert(*revision, at),
@@ -266,7 +297,9 @@ impl Meter {
     ) {
         if is_active && !self.background.faults.contains_key(&number) {
             self.start(at);
-            self.background.faults.insert(number, Fault { kind, machine, start: at, end: None });
+            let label = crate::describe::fault(kind.name(), machine, &[]);
+            let fault = Fault { kind, machine, label, had_no_effect: false, start: at, end: None };
+            self.background.faults.insert(number, fault);
             self.recoveries.iter_mut().for_each(|recoveries| recoveries.add_fault(at));
         }
         if let Some(fault) = self.background.faults.get_mut(&number) {
@@ -302,7 +335,7 @@ impl Meter {
     fn receive(&mut self, at: Nanos, watcher: WatcherId, response: &WatchResponse) {
         let Some(&due) = self.watchers.get(&watcher) else { return };
         if due.planned.is_some_and(|(id, _)| response.events.is_empty() && self.accounted.insert(id)) {
-            self.add(due, None, at, End::Ok { sent_at: due.at });
+            self.add(due, None, at, End::Ok { sent_at: due.at }, None);
         }
         let Some(started_at) = self.background.started_at else { return };
         if self.committed_at.is_empty() {
@@ -351,7 +384,11 @@ impl Meter {
         }
     }
 
-    fn complete(&mut self, call: Call, at: Nanos, outcome: &Outcome) {
+    fn end_attempts(&mut self, at: Nanos, op: OpId) -> Option<Attempt> {
+        self.collector.as_mut()?.end_attempts(at, op)
+    }
+
+    fn complete(&mut self, call: Call, at: Nanos, outcome: &Outcome, attempt: Option<Attempt>) {
         use Code::{Cancelled, DataLoss, DeadlineExceeded, Internal, ResourceExhausted, Unavailable};
         let failures = [Cancelled, DataLoss, DeadlineExceeded, Internal, ResourceExhausted, Unavailable];
         let end = match outcome {
@@ -371,13 +408,13 @@ impl Meter {
         if call.due.planned.is_some() {
             self.last_end = at;
         }
-        self.add(call.due, call.class, at, end);
+        self.add(call.due, call.class, at, end, attempt);
     }
 
-    fn add(&mut self, due: Due, class: Option<Class>, at: Nanos, end: End) {
+    fn add(&mut self, due: Due, class: Option<Class>, at: Nanos, end: End, attempt: Option<Attempt>) {
         self.due_times.add(class, due.at);
         if let Some(collector) = &mut self.collector {
-            collector.operation(class, due.at, at, end);
+            collector.operation(class, (due.at, at), end, self.tallies.region_of(due), attempt);
         }
         self.tallies.of(due).for_each(|tally| tally.add(class, due.at, at, end, &self.background));
     }
@@ -407,8 +444,9 @@ impl Meter {
 
     /// Returns the impact of a run that ends at `now`.
     pub fn finish(mut self, now: Nanos) -> Impact {
-        for call in std::mem::take(&mut self.open).into_values().filter(|call| call.due.planned.is_some()) {
-            self.complete(call, now, &Outcome::Unknown);
+        for (op, call) in std::mem::take(&mut self.open).into_iter().filter(|(_, call)| call.due.planned.is_some()) {
+            let attempt = self.end_attempts(now, op);
+            self.complete(call, now, &Outcome::Unknown, attempt);
         }
         let wanted = self.leases.values().filter(|lease| lease.is_wanted && !lease.is_revoked);
         for due in wanted.filter_map(|lease| lease.unanswered) {
@@ -424,21 +462,19 @@ impl Meter {
         for region in self.tallies.regions.values_mut() {
             self.tallies.all.extend_waits(region, now, &self.background);
         }
-        let Tallies { all, regions, .. } = &mut self.tallies;
+        let Tallies { all, names, .. } = &mut self.tallies;
         let warmup_ms = all.counts.warmup_ms;
-        let overview = self.collector.map(|collector| {
+        let overview = self.collector.map(|mut collector| {
             let mut outages = Vec::new();
-            let mut add = |tally: &mut Tally, class, region: Option<&String>| {
-                tally.outages(class).finish(now, self.background.started_at.unwrap_or(0));
+            for class in [Class::Write, Class::Read] {
+                all.outages(class).finish(now, self.background.started_at.unwrap_or(0));
                 let is_of_writes = matches!(class, Class::Write);
-                for (from, to) in tally.outages(class).longest(EXPLAINED_MAX) {
-                    outages.push(Outage { is_of_writes, region: region.cloned(), from, to, ..Outage::default() });
+                for (from, to) in all.outages(class).longest(EXPLAINED_MAX) {
+                    outages.push(Outage { is_of_writes, from, to, ..Outage::default() });
                 }
-            };
-            add(all, Class::Write, None);
-            add(all, Class::Read, None);
-            regions.iter_mut().for_each(|(name, region)| add(region, Class::Write, Some(name)));
-            Box::new(collector.finish(warmup_ms * MS, now, &all.counts.steps, outages))
+            }
+            collector.measure_from(self.background.started_at.unwrap_or(Nanos::MAX));
+            Box::new(collector.finish((warmup_ms * MS, now), &all.counts.steps, names, outages))
         });
         let of_region = |tally: Tally| Impact { warmup_ms, ..tally.finish(now, &self.background) };
         let regions = self.tallies.regions.into_iter().map(|(name, tally)| (name, of_region(tally))).collect();

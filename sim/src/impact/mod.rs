@@ -9,19 +9,23 @@ pub mod overview;
 mod recovery;
 mod sampling;
 mod tally;
+mod text;
 
 use std::collections::BTreeMap;
-use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 pub(crate) use self::bounds::first_excess;
 #[doc(hidden)]
 pub use self::meter::Due;
 pub use self::meter::Meter;
-use self::overview::{Overview, file_time};
+use self::overview::Overview;
 #[doc(hidden)]
 pub use self::sampling::Sampling;
+#[doc(hidden)]
+pub use self::text::thousandths;
+use crate::history::MS;
+use crate::zero::Zero;
 
 /// What the clients of a run experienced.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,9 +82,10 @@ pub struct Impact {
     pub steps: Vec<StepResult>,
     /// The length of the warm-up. The times of a scenario file count from its end, and all others from its start.
     pub warmup_ms: u64,
-    /// The run over time, if that was requested.
+    /// The run over time, if that was requested. JSON has its incidents.
     #[doc(hidden)]
-    #[serde(skip)]
+    #[serde(rename = "incidents", serialize_with = "incidents")]
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub overview: Option<Box<Overview>>,
     /// Whether no read or write succeeded that was due after the last fault had begun, or the first random one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -136,6 +141,12 @@ pub struct FaultImpact {
     pub kind: String,
     /// The machine that it struck, or `None` if it affected all.
     pub machine: Option<String>,
+    /// The scenario's word for it, and its members or links, such as `stop m2` or `isolate m1 from m3`.
+    #[serde(default)]
+    pub label: String,
+    /// Whether nothing has met it. Such a fault is not among the `faults` of the run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub had_no_effect: bool,
     /// When it started.
     pub start_ms: u64,
     /// How long it lasted.
@@ -162,84 +173,13 @@ impl Impact {
         self.failed + self.indeterminate + self.unsent
     }
 
-    /// Formats a time of the run as the value of `at`.
-    fn at(&self, ms: u64) -> String {
-        ms.checked_sub(self.warmup_ms).map_or("-".into(), file_time)
-    }
-
-    fn fmt_steps(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let width = self.steps.iter().map(|it| it.step.len()).max().unwrap_or(0).clamp(4, 48);
-        write!(f, "\n\nline        at  start ms  took ms  {:<width$}  {:<8}  result", "step", "on")?;
-        self.steps.iter().try_for_each(|StepResult { line, step, start_ms, duration_ms, machines, result, .. }| {
-            write!(
-                f,
-                "\n{line:>4}  {:>8}  {start_ms:>8}  {duration_ms:>7}  {step:<width$}  {:<8}  {result}",
-                self.at(*start_ms),
-                machines.join(",")
-            )
-        })
-    }
-
-    fn fmt_regions(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\n\n{:<24}  write p50 ms  write p99 ms  read p50 ms  write outage ms  errors", "region")?;
-        self.regions.iter().try_for_each(|(name, region)| {
-            let Impact { write_latency_us: writes, read_latency_us: reads, write_outage_ms, .. } = region;
-            let [p50, p99, read] =
-                [writes.p50, writes.p99, reads.p50].map(|us| if us == 0 { "-".into() } else { in_ms(us) });
-            write!(f, "\n{name:<24}  {p50:>12}  {p99:>12}  {read:>11}  {write_outage_ms:>15}  {:>6}", region.errors())
-        })
+    /// Returns the zero of the scenario's clock.
+    #[doc(hidden)]
+    pub fn zero(&self) -> Zero {
+        Zero(self.warmup_ms * MS)
     }
 }
 
-fn in_ms(us: u64) -> String {
-    format!("{}.{}", us / 1_000, us % 1_000 / 100)
-}
-
-/// Formats the distribution in milliseconds, if its unit is the microsecond.
-impl fmt::Display for Percentiles {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [p50, p90, p99, max] = [self.p50, self.p90, self.p99, self.max].map(in_ms);
-        if self.max == 0 {
-            f.write_str("no samples")
-        } else {
-            write!(f, "p50 {p50}, p90 {p90}, p99 {p99}, max {max} ms")
-        }
-    }
-}
-
-/// Formats the figures of the whole run, followed by tables of its regions and faults.
-impl fmt::Display for Impact {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Impact { planned, before_ready, succeeded, failed, indeterminate, unsent, .. } = self;
-        for (label, outage_ms, latency, unserved, all) in [
-            ("writes:", self.write_outage_ms, self.write_latency_us, self.writes_unserved, self.writes),
-            ("reads:", self.read_outage_ms, self.read_latency_us, self.reads_unserved, self.reads),
-        ] {
-            write!(f, "{label:<12}longest outage {outage_ms} ms; latency {latency}")?;
-            if unserved > 0 {
-                write!(f, "; {unserved} of {all} unserved")?;
-            }
-            writeln!(f)?;
-        }
-        writeln!(f, "watch lag:  {}", self.watch_lag_us)?;
-        write!(f, "operations: {planned} planned: {succeeded} succeeded, {failed} failed, ")?;
-        writeln!(f, "{indeterminate} indeterminate, {unsent} never sent, {before_ready} in the first election")?;
-        let Impact { leases_lost, leases_in_doubt, leases_renewed, .. } = self;
-        write!(f, "leases:     {leases_lost} lost, {leases_in_doubt} in doubt, {leases_renewed} renewals")?;
-        if self.regions.len() > 1 {
-            self.fmt_regions(f)?;
-        }
-        if !self.steps.is_empty() {
-            self.fmt_steps(f)?;
-        }
-        if !self.faults.is_empty() {
-            write!(f, "\n\n{:<24}        at  start ms  duration ms  write outage ms  read outage ms", "fault")?;
-        }
-        for FaultImpact { kind, machine, start_ms, duration_ms, write_outage_ms, read_outage_ms } in &self.faults {
-            let label = format!("{kind} {}", machine.as_deref().unwrap_or_default());
-            write!(f, "\n{label:<24}  {:>8}  {start_ms:>8}  {duration_ms:>11}", self.at(*start_ms))?;
-            write!(f, "  {write_outage_ms:>15}  {read_outage_ms:>14}")?;
-        }
-        Ok(())
-    }
+fn incidents<S: Serializer>(overview: &Option<Box<Overview>>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(overview.iter().flat_map(|overview| &overview.incidents))
 }

@@ -14,6 +14,8 @@ const BACKOFF_MAX: Nanos = 1_000 * MS;
 pub(super) struct Fault {
     pub kind: FaultKind,
     pub machine: Option<MachineId>,
+    pub label: String,
+    pub had_no_effect: bool,
     pub start: Nanos,
     pub end: Option<Nanos>,
 }

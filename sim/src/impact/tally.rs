@@ -124,6 +124,8 @@ impl Tally {
             FaultImpact {
                 kind: fault.kind.name().into(),
                 machine: fault.machine.map(|machine| machine.to_string()),
+                label: fault.label.clone(),
+                had_no_effect: fault.had_no_effect,
                 start_ms: fault.start / MS,
                 duration_ms: (fault.end.unwrap_or(now) - fault.start) / MS,
                 write_outage_ms: writes.outages.of_fault_ms(fault, next, now),

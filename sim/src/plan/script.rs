@@ -92,6 +92,12 @@ impl Script {
         }
     }
 
+    /// Returns the scenario's word for a fault: the verb of its step, or else its kind.
+    pub fn verb(&self, fault: &Episode) -> &str {
+        let step = self.owns(fault).then(|| &self.steps[(fault.id - FIRST_STEP_FAULT) as usize]);
+        step.and_then(|step| step.action.as_deref()?.split(' ').next()).unwrap_or(fault.kind.name())
+    }
+
     /// Returns whether a step injects `fault`.
     pub(crate) fn owns(&self, fault: &Episode) -> bool {
         (FIRST_STEP_FAULT..Script::fault_id(self.steps.len())).contains(&fault.id)

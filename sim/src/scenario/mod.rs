@@ -56,7 +56,7 @@ pub use server::{ProgramSpec, ServerSpec};
 pub use span::Span;
 pub use steps::Step;
 #[doc(hidden)]
-pub use steps::{Speller, spell_duration};
+pub use steps::{Fill, Speller, spell_duration};
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The overview of a run: its buckets add up to the figures, and each outage has the cause that its scenario gives it.
+//! The overview of a run: its buckets add up to the figures, and each incident has the cause that its scenario gives it.
 
 use detcd_sim::history::MS;
 use detcd_sim::impact::overview::{Overview, Series, State};
@@ -24,25 +24,25 @@ fn run(steps: &str) -> (RunReport, Overview) {
 fn most_of_an_outage_goes_to_what_its_fault_does() {
     for (steps, after, cause) in [
         ("'crash m1 for 4s'", "crash m1 (leader)", "no leader"),
-        ("'isolate m1 for 4s'", "isolate m1 (leader)", "leader m1 cut off"),
+        ("'isolate m1 for 4s'", "isolate m1 (leader) from m2, m3", "leader m1 cut off"),
         ("'pause m1 for 4s'", "pause m1 (leader)", "leader m1 paused"),
         ("'crash m2 for 6s', 'pause m3 for 6s'", "crash m2", "no quorum (m2, m3 not running)"),
-        ("'isolate m2 for 6s', 'isolate m3 for 6s'", "isolate m2, m3", "no member connected to a quorum"),
+        ("'isolate m2 for 6s', 'isolate m3 for 6s'", "isolate m2 from m1, m3", "no member connected to a quorum"),
         ("'crash m3 for 2s', 'sync-stall m2 for 800ms'", "sync-stall m2", "waiting for m2's fsync"),
         ("'client-cut all for 3s'", "client-cut m", "clients cut off"),
         ("'fill 200 keys of 10KB', 'sleep 3s'", "fill 200 keys of 10KB (line 3)", "NOSPACE"),
     ] {
         let (report, overview) = run(steps);
-        let outage = overview.notable_outages("write_outage_ms")[0];
+        let outage = overview.outages.iter().find(|outage| outage.is_of_writes).expect("there is one");
         let (longest, _) = outage.causes.iter().max_by_key(|(_, ns)| ns).expect("it has a cause");
-        assert!(
-            longest.starts_with(cause) && outage.after.iter().any(|it| it.starts_with(after)),
-            "{steps}: {outage:?}"
-        );
+        assert!(longest.starts_with(cause) && outage.is_in_incident, "{steps}: {outage:?}");
         assert_eq!(outage.length() / MS, report.impact.write_outage_ms);
         assert!((950..1_500).contains(&((outage.from - overview.origin) / MS)), "{steps}: {outage:?}");
+        let lines = overview.headlines("write_outage_ms").remove(0).lines;
+        assert!(lines.iter().any(|line| line.contains(cause)), "{steps}: {lines:?}");
+        assert!(lines.last().is_some_and(|line| line.contains(after)), "{steps}: {lines:?}");
     }
-    assert_eq!(run("'sleep 1s'").1.notable_outages("").len(), 0);
+    assert_eq!(run("'sleep 1s'").1.incidents, []);
 }
 
 #[test]
@@ -84,17 +84,62 @@ fn each_bound_and_each_fault_gets_its_own_outage() {
     }
 }
 
+fn overview_of(text: &str, seed: u64) -> Overview {
+    let scenario = Scenario::parse("", &format!("name = 'a'\nnodes = 3\n{text}")).expect("valid");
+    let report = detcd_sim::run(&scenario, seed, &RunOptions { has_overview: true, ..RunOptions::default() });
+    *report.impact.overview.expect("it was requested")
+}
+
+const REGIONS: &str = "regions = { west = ['m1'], east = ['m2'], eu = ['m3'] }\n\
+    links = [{ from = 'west', to = 'east', latency = '35ms' }, { from = 'east', to = 'eu', latency = '40ms' }, \
+    { from = 'west', to = 'eu', latency = '65ms' }]\nphases.warmup = '4s'\n\
+    workload = { preset = 'kubernetes', ops_per_second = 30, regions = ['west', 'east', 'eu'], cut_with_region = true }";
+
 #[test]
-fn a_region_that_is_cut_off_has_an_outage_and_distance_alone_is_none() {
-    let text = "name = 'a'\nnodes = 3\nsteps = ['move-leader m1', 'sleep 3s', 'isolate m3 for 4s', 'sleep 8s']\n\
-        regions = { near = ['m1', 'm2'], far = ['m3'] }\nlinks = [{ from = 'near', to = 'far', latency = '40ms' }]\n\
-        workload = { preset = 'kubernetes', ops_per_second = 40, regions = ['near', 'far'], cut_with_region = true }";
-    let options = RunOptions { has_overview: true, ..RunOptions::default() };
-    let report = detcd_sim::run(&Scenario::parse("", text).expect("valid"), 1, &options);
-    let overview = report.impact.overview.expect("it was requested");
-    let outages = overview.notable_outages("");
-    assert!(outages[0].region.as_deref() == Some("far") && outages[0].length() > 3_500 * MS, "{outages:?}");
-    let of_cut = outages[0].causes.iter().find(|(cause, _)| cause == "clients waiting for m3 to find the leader");
-    assert!(of_cut.is_some_and(|(_, length)| *length > 3_500 * MS), "{outages:?}");
-    assert!(outages.iter().all(|outage| !outage.after.is_empty()), "{outages:?}");
+fn neither_distance_nor_a_low_arrival_rate_is_an_incident() {
+    for seed in 0..detcd_core::testing::sized(3, 50) {
+        for settings in [REGIONS, "workload = { preset = 'kubernetes', ops_per_second = 3 }"] {
+            let overview = overview_of(&format!("steps = ['sleep 20s']\n{settings}"), seed);
+            assert_eq!(overview.headlines(""), [], "seed {seed}: {settings}");
+        }
+    }
+}
+
+#[test]
+fn a_partial_incident_has_its_share_its_members_and_their_obstacle() {
+    for (fault, obstacle) in [
+        ("isolate m3 from m1", "could not reach the leader"),
+        ("isolate m3", "could not reach a quorum"),
+        ("pause m3", "was paused"),
+        ("client-cut m3", "was cut off from the clients"),
+    ] {
+        let steps = format!("steps = ['move-leader m1', 'sleep 4s', '{fault} for 10s', 'sleep 15s']");
+        let overview = overview_of(&format!("{steps}\nworkload = {{ preset = 'kubernetes', ops_per_second = 30 }}"), 1);
+        let incident = overview.incidents.iter().max_by_key(|it| it.suffered()).expect("there is one");
+        assert!((9_000..11_000).contains(&incident.duration_ms) && incident.members == ["m3"], "{incident:?}");
+        assert!((25..40).contains(&(100 * incident.suffered() / incident.operations)), "{incident:?}");
+        // The gaps in which the clients happened to ask only m3 are no outages.
+        let [cause] = &incident.causes[..] else { panic!("{incident:?}") };
+        assert!(cause.ends_with(&format!("that went to m3, which {obstacle}")), "{incident:?}");
+        assert!(incident.after[0].starts_with(fault), "{incident:?}");
+        let errors = overview.coarser(usize::MAX).remove(0).errors;
+        assert_eq!(Vec::from_iter(errors), [(MachineId::at(2), incident.errors)]);
+    }
+}
+
+#[test]
+fn a_region_that_is_cut_off_is_named() {
+    let overview =
+        overview_of(&format!("steps = ['move-leader m1', 'sleep 5s', 'isolate m3 for 6s', 'sleep 9s']\n{REGIONS}"), 1);
+    let incident = overview.incidents.iter().max_by_key(|it| it.suffered()).expect("there is one");
+    assert!(incident.regions == ["eu"] && incident.duration_ms > 5_000, "{incident:?}");
+}
+
+#[test]
+fn a_fault_has_the_verb_of_its_step_and_is_named_once() {
+    let (report, overview) = run("'stop m2', 'start m2', 'sleep 3s', 'crash m1 for 3s', 'crash m1 for 1s'");
+    let labels = Vec::from_iter(report.impact.faults.iter().map(|fault| fault.label.as_str()));
+    assert_eq!(labels[..2], ["stop m2", "crash m1"]);
+    let incident = overview.incidents.iter().max_by_key(|it| it.suffered()).expect("there is one");
+    assert_eq!(incident.after, ["crash m1 (leader)"]);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use detcd_core::api::Request;
 use detcd_history::client::Dialer;
 use detcd_history::recorder::Connection;
-use detcd_sim::history::{ClientId, HistoryEvent, Nanos, Outcome};
+use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
 
 use crate::users;
@@ -53,6 +53,10 @@ impl Dialer for Members {
 
     async fn send(&self, (mut connection, _): Self::Connection, request: Request) -> Outcome {
         connection.send(request).await
+    }
+
+    fn attempt(&self, op: OpId, machine: MachineId) {
+        self.world.attempt(op, machine);
     }
 
     fn new_client(&self) -> ClientId {

@@ -388,6 +388,8 @@ pub(crate) struct Route<'a, L> {
     progress_draw: Option<u64>,
     /// Whether the member has refused the latest watcher.
     is_refused: Cell<bool>,
+    /// The member to which it last connected through the relays.
+    machine: Cell<Option<MachineId>>,
     /// The planned operation that it works on.
     due: Option<Due>,
     library: PhantomData<L>,
@@ -404,6 +406,7 @@ impl<'a, L> Route<'a, L> {
             read_time: None,
             progress_draw: None,
             is_refused: false.into(),
+            machine: None.into(),
             due: None,
             library: PhantomData,
         }
@@ -453,6 +456,7 @@ impl<L: Library> Transport for Route<'_, L> {
                 let mut members = self.via.map_or_else(|| world.endpoints.borrow().clone(), |machine| vec![machine]);
                 let first = turn % members.len();
                 members.rotate_left(first);
+                self.machine.set(Some(members[0]));
                 (world.ports_for(self.client, &members).await?, Duration::from_nanos(world.plan.workload.timeout_ns))
             }
         };
@@ -504,6 +508,9 @@ impl<L: Library> Transport for Route<'_, L> {
     }
 
     fn record(&self, event: HistoryEvent) {
+        if let (HistoryEvent::Invoke { op, .. }, Some(machine)) = (&event, self.machine.get()) {
+            self.world.attempt(*op, machine);
+        }
         self.world.record(event);
     }
 }

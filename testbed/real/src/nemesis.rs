@@ -67,13 +67,15 @@ pub(crate) struct Nemesis {
     driver: RefCell<Driver>,
     /// The number of each strike in the history.
     numbers: RefCell<BTreeMap<usize, u64>>,
+    /// The strikes that have ended without an effect.
+    idle: RefCell<Vec<usize>>,
     timers_changed: Notify,
 }
 
 impl Nemesis {
     pub fn new(world: Rc<World>) -> Nemesis {
         let driver = Driver::new(world.plan.fault_schedule()).into();
-        Nemesis { world, driver, numbers: RefCell::default(), timers_changed: Notify::new() }
+        Nemesis { world, driver, numbers: RefCell::default(), idle: RefCell::default(), timers_changed: Notify::new() }
     }
 
     /// Follows the schedule while `steps` may add to it, and then to its end.
@@ -106,13 +108,20 @@ impl Nemesis {
 
     /// Judges the effects of the strikes that have ended, and counts those that have had one so far.
     fn count_effects(&self) {
-        self.driver.borrow_mut().settle(&*self.world, |_| false);
+        self.idle.borrow_mut().extend(self.driver.borrow_mut().settle(&*self.world, |_| false));
         let driver = self.driver.borrow();
         let mut faults = driver.schedule().faults_met();
-        for strike in driver.schedule().active().filter(|it| driver.schedule().is_met(it.number, &*self.world)) {
-            *faults.entry(strike.fault.kind.name()).or_default() += 1;
+        let mut idle = self.idle.borrow().clone();
+        for strike in driver.schedule().active() {
+            if driver.schedule().is_met(strike.number, &*self.world) {
+                *faults.entry(strike.fault.kind.name()).or_default() += 1;
+            } else {
+                idle.push(strike.number);
+            }
         }
-        self.world.account.borrow_mut().faults = faults;
+        let mut account = self.world.account.borrow_mut();
+        account.faults = faults;
+        account.idle_faults = idle.iter().filter_map(|number| self.numbers.borrow().get(number).copied()).collect();
     }
 
     pub fn active(&self) -> Vec<Strike> {
@@ -152,6 +161,7 @@ impl Nemesis {
 }
 
 fn record(world: &World, number: u64, strike: &Strike, is_active: bool) {
+    world.account.borrow_mut().verbs.insert(number, world.plan.script.verb(&strike.fault).into());
     let strikes = &mut world.account.borrow_mut().strikes;
     match strikes.iter_mut().rfind(|(other, ..)| other.number == strike.number) {
         Some((.., end)) if !is_active => *end = Some(world.log.now()),

@@ -13,7 +13,7 @@ use detcd_replay::origin::{Observed, Origin};
 use detcd_replay::report::write_report;
 use detcd_scenarios::campaign::results::RunRecord;
 use detcd_scenarios::campaign::run_result::{Measurements, RunResult};
-use detcd_scenarios::campaign::runner::{describe, quoted};
+use detcd_scenarios::campaign::runner::{describe_from, quoted};
 use detcd_scenarios::charts::terminal;
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::interrupt::EXIT_INTERRUPTED;
@@ -63,6 +63,7 @@ fn measure(lines: &[TraceLine], plan: &Plan, account: &Account) -> RunReport {
     let mut meter = Meter::with_overview();
     meter.add_regions(plan);
     let mut samples = account.samples.iter().peekable();
+    let mut attempts = account.attempts.iter().peekable();
     // The time of the plan begins when the cluster is ready.
     meter.start(0);
     account.steps.iter().for_each(|step| meter.add_step(step.clone()));
@@ -70,6 +71,9 @@ fn measure(lines: &[TraceLine], plan: &Plan, account: &Account) -> RunReport {
     for line @ TraceLine { at, facts, .. } in lines {
         while let Some(sample) = samples.next_if(|sample| sample.at < *at) {
             meter.sample(sample);
+        }
+        while let Some((since, op, machine)) = attempts.next_if(|(since, ..)| since <= at) {
+            meter.attempt(*since, *op, *machine);
         }
         match facts.history[..] {
             [HistoryEvent::Invoke { op, .. }] if let Some(due) = account.assigned.get(&op.0) => {
@@ -85,6 +89,7 @@ fn measure(lines: &[TraceLine], plan: &Plan, account: &Account) -> RunReport {
             terms.insert(term);
         }
     }
+    account.idle_faults.iter().for_each(|number| meter.dismiss_fault(*number as usize));
     let end = lines.last().map_or(0, |line| line.at);
     let leader_changes = terms.len().saturating_sub(1) as u64;
     RunReport {
@@ -93,6 +98,16 @@ fn measure(lines: &[TraceLine], plan: &Plan, account: &Account) -> RunReport {
         leader_changes,
         impact: meter.finish_plan(end, plan, |op| !account.skipped.contains(&op.id) && account.throttle.admits(op)),
         ..RunReport::default()
+    }
+}
+
+/// Gives the faults of a history the words of its scenario.
+fn reword_faults(lines: &mut [TraceLine], account: &Account) {
+    for TraceLine { machine, text, facts, .. } in lines {
+        let Some((number, kind, is_active)) = facts.fault else { continue };
+        let Some(verb) = account.verbs.get(&(number as u64)) else { continue };
+        *text = text.replacen(kind.name(), verb, 1);
+        facts.fault_label = is_active.then(|| detcd_sim::describe::fault(verb, *machine, &facts.cut));
     }
 }
 
@@ -105,7 +120,7 @@ fn unfinished_restart(lines: &[TraceLine], load_end: Nanos) -> Option<Deviation>
         }
         line.facts.died.iter().for_each(|machine| _ = stopping.remove(machine));
     }
-    let text = format!("{} was still shutting down for its `restart` when the load ended", stopping.first()?);
+    let text = format!("{} was still shutting down when the load ended", stopping.first()?);
     Some(Deviation { template: usize::MAX, text, is_omission: true })
 }
 
@@ -122,7 +137,8 @@ impl Outcome {
         // This succeeds only if the cluster never ran.
         let _ = std::fs::remove_dir(&directory);
         let Some(mut recorded) = recorded.map_err(UsageError)? else { return Ok(None) };
-        let history = History::read(&directory.join(HISTORY))?;
+        let mut history = History::read(&directory.join(HISTORY))?;
+        reword_faults(&mut history.lines, &recorded.account);
         let strikes = std::mem::take(&mut recorded.account.strikes);
         let outcome = Outcome::judge(setup, recorded, &history, &directory, known)?;
         let failed = |error: std::io::Error| UsageError(format!("{}: {error}", directory.display()));
@@ -199,10 +215,14 @@ impl Outcome {
         run.path = Some(directory.join(HISTORY));
         run.impact = Some(self.run.impact.clone());
         let inconclusive = self.inconclusive.as_ref().map(|why| format!("inconclusive: {why}"));
-        let others = self.findings.iter().skip(1).map(|found| format!("also: {}", describe(&found.ending)));
+        let others = self.findings.iter().skip(1).map(|found| format!("also: {}", self.describe(&found.ending)));
         let warnings = run.warning.into_iter().chain(inconclusive).chain(others).chain(self.left_out());
         run.warning = warnings.chain(self.run.warnings.clone()).reduce(|one, other| format!("{one}; {other}"));
         write_report(&[Origin::Observed(Box::new(run))], &directory.join(REPORT)).map(drop)
+    }
+
+    fn describe(&self, ending: &Ending) -> String {
+        describe_from(self.setup.plan.zero(), ending)
     }
 
     /// Returns the first violation that is not known.
@@ -307,11 +327,11 @@ impl Outcome {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let inconclusive = self.inconclusive.as_ref().map(|why| format!("inconclusive: {why}"));
-        let verdict = self.ending().map(describe).or(inconclusive);
+        let verdict = self.ending().map(|ending| self.describe(ending)).or(inconclusive);
         writeln!(f, "{}: {}", self.title(), verdict.as_deref().unwrap_or(self.word()))?;
         for found in self.findings.iter().skip(self.ending().iter().len()) {
             let label = found.known_as.as_ref().map_or("also".into(), |name| format!("known as {name}"));
-            writeln!(f, "  {label}: {}", describe(&found.ending))?;
+            writeln!(f, "  {label}: {}", self.describe(&found.ending))?;
         }
         self.last_lines.iter().try_for_each(|line| writeln!(f, "  | {line}"))?;
         if self.findings.is_empty() {
@@ -337,12 +357,8 @@ impl fmt::Display for Outcome {
         if f.alternate() {
             return Ok(());
         }
-        writeln!(f, "\n{}", self.run.impact)?;
         let row = self.record().row;
-        self.run
-            .impact
-            .overview
-            .iter()
-            .try_for_each(|overview| write!(f, "\n{}", terminal::summary(overview, row.excess())))
+        let summary = self.run.impact.overview.as_ref().map(|overview| terminal::summary(overview, row.excess()));
+        writeln!(f, "\n{}{}", summary.unwrap_or_default(), self.run.impact)
     }
 }

@@ -282,6 +282,7 @@ fn header(ids: &PerMachine<u64>, version: &str, plan: &Plan) -> Header {
         has_faults: true,
         has_users: plan.users.is_some(),
         server_version: Some(version.into()),
+        warmup: plan.zero().0,
         ..Header::of_real_cluster(ids.iter().copied().collect())
     }
 }

@@ -13,7 +13,7 @@ use detcd_history::format::{ClusterEvent, What};
 use detcd_history::recorder::{Connection, Log, TIMEOUT};
 use detcd_sim::check::{Finding, Violation, ViolationKind};
 use detcd_sim::faults::{Deviation, Strike};
-use detcd_sim::history::{HistoryEvent, Nanos};
+use detcd_sim::history::{HistoryEvent, Nanos, OpId};
 use detcd_sim::impact::overview::Sample;
 use detcd_sim::impact::{Due, StepResult};
 use detcd_sim::machine::{MachineId, PerMachine};
@@ -38,7 +38,13 @@ pub struct Account {
     pub assigned: BTreeMap<u64, Due>,
     /// The IDs of the planned operations that this level leaves out, once their requests are known.
     pub skipped: BTreeSet<u64>,
+    /// From when each call has waited for which member, in the order of time.
+    pub attempts: Vec<(Nanos, OpId, MachineId)>,
     pub deviations: Vec<Deviation>,
+    /// By its number in the history, the scenario's word for each fault.
+    pub verbs: BTreeMap<u64, String>,
+    /// The numbers of those that have had no effect so far.
+    pub idle_faults: Vec<u64>,
     /// The number of faults of each kind that had an effect.
     pub faults: BTreeMap<&'static str, u64>,
     pub throttle: Throttle,
@@ -94,6 +100,11 @@ impl World {
         let id = self.log.new_id().into();
         self.account.borrow_mut().assigned.extend(due.map(|due| (id, due)));
         id
+    }
+
+    /// Notes that a call waits for this member from now on.
+    pub(crate) fn attempt(&self, op: OpId, machine: MachineId) {
+        self.account.borrow_mut().attempts.push((self.log.now(), op, machine));
     }
 
     /// Appends an event of a client to the history.

@@ -24,6 +24,8 @@ pub(crate) enum Event {
     LoadStarted(fn(&PlannedOp) -> bool),
     /// This call will be made for a planned operation.
     CallAssigned(OpId, Due),
+    /// A call waits for this member from now on.
+    Attempted(OpId, MachineId),
     /// This watcher will be opened for a planned watch.
     WatcherAssigned(WatcherId, Due),
     /// A client could not send this request, because its attempt to connect has failed.

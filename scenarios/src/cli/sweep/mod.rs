@@ -18,14 +18,11 @@ use crate::campaign::results::RunRecord;
 use crate::campaign::run_result::Verdict;
 use crate::campaign::seeds::{Seeds, Shard};
 use crate::catalogue;
-use crate::charts::figures::{FIGURES, Runs, rounded};
+use crate::charts::figures::{FIGURES, Runs, STATISTICS};
 use crate::charts::{self, runs::Page};
 use crate::interrupt::{self, EXIT_INTERRUPTED};
 use crate::output_file::Output;
 use crate::usage::UsageError;
-
-/// The figures that the table repeats for each region.
-const REGIONAL: [&str; 3] = ["write_outage_ms", "errors", "write_p50_ms"];
 
 /// Runs the sweep, prints its result to `to`, draws the plot, and returns the exit status of the worst run.
 ///
@@ -118,7 +115,7 @@ fn run(args: &SweepArgs, axis: &Axis, variants: &mut [Variant], page: &mut Page)
 }
 
 fn json_line(variant: &Variant) -> String {
-    let Variant { source, values, seeds, runs, regions, valid, failures, .. } = variant;
+    let Variant { source, values, seeds, runs, valid, failures, .. } = variant;
     let name = &source.scenario.name;
     let mut line = json!({"scenario": name, "values": values, "runs": seeds, "valid": valid, "failures": failures});
     let add_figures = |object: &mut Value, runs: &Runs| {
@@ -128,7 +125,7 @@ fn json_line(variant: &Variant) -> String {
         }
     };
     add_figures(&mut line, runs);
-    regions.iter().for_each(|(region, runs)| add_figures(&mut line["regions"][region], runs));
+    runs.regions.iter().for_each(|(region, runs)| add_figures(&mut line["regions"][region], runs));
     line.to_string()
 }
 
@@ -137,29 +134,23 @@ fn table(axis: &Axis, variants: &[Variant]) -> String {
     let row = |title: &str, cell: &dyn Fn(&Variant) -> String| -> Vec<String> {
         [title.to_string()].into_iter().chain(variants.iter().map(cell)).collect()
     };
-    let cell = |runs: &Runs, index| match runs.count() {
-        0 => "-".into(),
-        _ => runs.summary(index).map(rounded)[..2].join("/"),
-    };
     let mut rows = Vec::from_iter(axis.varied().into_iter().map(|field| row(field, &|it| unquoted(&it.values[field]))));
     if rows.is_empty() {
         rows.push(row("scenario", &|it| it.label.clone()));
     }
-    let regions: BTreeSet<&String> = variants.iter().flat_map(|variant| variant.regions.keys()).collect();
-    for (index, (key, title, _)) in FIGURES.iter().enumerate() {
-        rows.push(row(title, &|it| cell(&it.runs, index)));
-        if regions.len() > 1 && REGIONAL.contains(key) {
-            for region in &regions {
-                let of_region = |it: &Variant| it.regions.get(*region).map_or("-".into(), |runs| cell(runs, index));
-                rows.push(row(&format!("  {region}"), &of_region));
-            }
+    for (index, (_, title, _)) in FIGURES.iter().enumerate() {
+        rows.push(row(title, &|it| it.runs.cell(index)));
+        let regions = variants.iter().flat_map(|variant| variant.runs.regions_of(index));
+        for region in BTreeSet::from_iter(regions.map(|(name, _)| name)) {
+            let of_region = |it: &Variant| it.runs.regions.get(region).map_or("-".into(), |runs| runs.cell(index));
+            rows.push(row(&format!("  {region}"), &of_region));
         }
     }
     rows.push(row("tested runs", &|it| it.valid.to_string()));
     rows.push(row("failed runs", &|it| it.failures.to_string()));
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let name = if axis.steps > 1 { format!("{}: ", variants[0].source.scenario.name) } else { String::new() };
-    let mut text = format!("{name}median/90th percentile of {} seeds{}\n", variants[0].seeds, axis.settings());
+    let mut text = format!("{name}{STATISTICS} of {} seeds{}\n", variants[0].seeds, axis.settings());
     for row in &rows {
         text += &format!("{:<1$}", row[0], width(0));
         text.extend((1..row.len()).map(|column| format!("  {:>1$}", row[column], width(column))));

@@ -1,7 +1,7 @@
 //! Draws a sweep as an SVG, with one panel for each figure and one line for each series of variants.
 
 use super::variant::{Axis, Variant};
-use crate::charts::figures::{FIGURES, rounded};
+use crate::charts::figures::FIGURES;
 use crate::charts::{escaped, round_up};
 use crate::output_file::PLOT_BEGINNING;
 
@@ -76,7 +76,7 @@ fn panel(index: usize, axis: &Axis, step: usize, series: &[&[Variant]]) -> Strin
             let median = variant.runs.summary(index)[0];
             let fill = if is_doubtful(variant) { "#fff" } else { colour };
             svg += &format!("<circle cx='{}' cy='{}' r='3' fill='{fill}' stroke='{colour}'>", x(place), y(median));
-            svg += &format!("<title>{}</title></circle>\n", rounded(median));
+            svg += &format!("<title>{}</title></circle>\n", variant.runs.cell(index));
         }
     }
     svg

@@ -1,7 +1,5 @@
 //! The variants of a sweep: how `--vary` edits a scenario, and the figures that are kept of each run.
 
-use std::collections::BTreeMap;
-
 use detcd_sim::scenario::is_same_field;
 use toml::{Table, Value};
 
@@ -26,8 +24,6 @@ pub(super) struct Variant {
     pub seeds: u64,
     /// The figures of the runs that have ended, less those that have met none of their faults.
     pub runs: Runs,
-    /// The same for the clients of each region.
-    pub regions: BTreeMap<String, Runs>,
     /// How many runs met the minimums of `[expect]`, and tested its bounds.
     pub valid: u64,
     pub failures: u64,
@@ -40,9 +36,6 @@ impl Variant {
         self.failures += u64::from(record.row.verdict != Verdict::Ok);
         let Some(measured) = record.comparable() else { return };
         self.runs.add(&measured.impact, record.row.leader_changes);
-        for (name, impact) in &measured.impact.regions {
-            self.regions.entry(name.clone()).or_default().add(impact, record.row.leader_changes);
-        }
     }
 }
 
@@ -128,16 +121,6 @@ impl Axis {
         let labels = Vec::from_iter(self.varied().into_iter().map(|field| unquoted(&values[field])));
         let label = if labels.is_empty() { name.clone() } else { labels.join(" / ") };
         let source = catalogue::parse(name, &text)?;
-        Ok(Variant {
-            source,
-            label,
-            values,
-            settings,
-            seeds: 0,
-            runs: Runs::default(),
-            regions: BTreeMap::new(),
-            valid: 0,
-            failures: 0,
-        })
+        Ok(Variant { source, label, values, settings, seeds: 0, runs: Runs::default(), valid: 0, failures: 0 })
     }
 }

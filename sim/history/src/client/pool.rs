@@ -38,6 +38,9 @@ pub trait Dialer {
     /// Sends a request once, and waits for its outcome.
     async fn send(&self, connection: Self::Connection, request: Request) -> Outcome;
 
+    /// Notes that a call waits for this member from now on.
+    fn attempt(&self, op: OpId, machine: MachineId);
+
     /// Returns an ID that no other client has.
     fn new_client(&self) -> ClientId;
 
@@ -56,8 +59,8 @@ pub struct Pool<D: Dialer> {
 }
 
 /// What is known about a call when its deadline passes.
-#[derive(Default)]
 struct Attempts {
+    op: OpId,
     /// The member that it waits for, and what a timeout says about that member.
     awaited: Cell<Option<(MachineId, Health)>>,
     was_sent: Cell<bool>,
@@ -79,13 +82,13 @@ impl<D: Dialer> Pool<D> {
     pub async fn call(&self, op: OpId, request: &Request) -> Outcome {
         let lane = self.idle_lanes.borrow_mut().pop().unwrap_or_else(|| self.dialer.new_client());
         let outcome =
-            record_call(|event| self.dialer.record(event), op, lane, request.clone(), self.send(request)).await;
+            record_call(|event| self.dialer.record(event), op, lane, request.clone(), self.send(op, request)).await;
         self.idle_lanes.borrow_mut().push(lane);
         outcome
     }
 
-    async fn send(&self, request: &Request) -> Outcome {
-        let attempts = Attempts::default();
+    async fn send(&self, op: OpId, request: &Request) -> Outcome {
+        let attempts = Attempts { op, awaited: Cell::default(), was_sent: Cell::default() };
         if let Some(outcome) = self.dialer.within(self.timeout, self.retry(request, &attempts)).await {
             return outcome;
         }
@@ -122,6 +125,7 @@ impl<D: Dialer> Pool<D> {
         let members = self.dialer.members();
         for _ in &members {
             let machine = self.balancer.borrow_mut().pick(self.dialer.now(), &members)?;
+            self.dialer.attempt(attempts.op, machine);
             if let Some(connection) = self.connections.borrow().get(&machine)
                 && !self.dialer.is_closed(machine, connection)
             {

@@ -32,6 +32,9 @@ pub(super) fn header_to_json(header: &Header) -> Value {
     if let Some(version) = &header.server_version {
         json["server_version"] = version.as_str().into();
     }
+    if header.warmup > 0 {
+        json["warmup_ns"] = header.warmup.into();
+    }
     json
 }
 
@@ -66,10 +69,21 @@ pub(super) fn header_from_json(value: &Value) -> Result<Header, JsonError> {
     let has_users = taken.optional("users")?.unwrap_or(false);
     let has_faults = taken.optional("faults")?.unwrap_or(false);
     let server_version = taken.optional("server_version")?;
+    let warmup = taken.optional("warmup_ns")?.unwrap_or(0);
     taken.end()?;
     let txn_ops_max =
         usize::try_from(txn_ops_max).map_err(|_| JsonError::new("the value is too large").inside("max_txn_ops"))?;
-    Ok(Header { members, witness, txn_ops_max, clock_skew_ppm_max, clock_steps, has_users, has_faults, server_version })
+    Ok(Header {
+        members,
+        witness,
+        txn_ops_max,
+        clock_skew_ppm_max,
+        clock_steps,
+        has_users,
+        has_faults,
+        server_version,
+        warmup,
+    })
 }
 
 /// Converts a line to JSON. Returns `None` if the format does not support its RPC.

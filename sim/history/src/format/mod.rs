@@ -53,6 +53,8 @@ pub struct Header {
     pub has_faults: bool,
     /// The members' version of etcd, such as `3.5.17`, or the name of another server. The checkers follow it.
     pub server_version: Option<String>,
+    /// The length of the scenario's warm-up. Messages and reports count their times from its end.
+    pub warmup: Nanos,
 }
 
 impl Header {
@@ -72,6 +74,7 @@ impl Header {
             has_users: false,
             has_faults: false,
             server_version: None,
+            warmup: 0,
         }
     }
 }

@@ -231,6 +231,7 @@ fn every_kind_of_line_comes_back_as_it_was_written() {
         clock_skew_ppm_max: 3,
         clock_steps: 4,
         server_version: Some("3.5.17".into()),
+        warmup: 2_000_000_000,
     };
     let lines = every_kind_of_line();
     let text = written(&header, &lines);

@@ -199,7 +199,7 @@ impl Leading {
         if received == Some((kv.create_revision, kv.mod_revision)) || at < since + settle {
             return Ok(());
         }
-        Err(finding!("it has not been told of {}, who has led since {} ms", describe(kv), since / 1_000_000))
+        Err(finding!("it has not been told of {}, who has led for {} ms", describe(kv), (at - since) / 1_000_000))
     }
 }
 

@@ -12,7 +12,11 @@ use crate::history::Nanos;
 use crate::impact::tally::Class;
 use crate::machine::MachineId;
 use crate::scenario::FaultKind;
+use crate::scenario::kinds::Victim;
 use crate::sorted::SortedMap;
+
+/// A member that has this many entries more to apply than another is catching up.
+const BEHIND_ENTRIES: u64 = 50;
 
 /// What a real member has reported in a `Status` response, and a history does not have.
 #[derive(Clone, Debug)]
@@ -97,6 +101,53 @@ impl fmt::Display for Cause {
             Cause::Replication => f.write_str("waiting for replication"),
             Cause::Leaderless(members) => write!(f, "clients waiting for {members} to find the leader"),
             Cause::Joining(members) => write!(f, "clients waiting for {members} to finish joining"),
+        }
+    }
+}
+
+impl Cause {
+    /// Returns whether it stops the clients of every member, however often they try.
+    pub fn is_total(self) -> bool {
+        !matches!(self, Cause::Replication | Cause::Leaderless(_) | Cause::Joining(_))
+    }
+}
+
+/// What keeps one member from serving its clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Obstacle {
+    Down,
+    Paused,
+    ClientsCutOff,
+    NoQuorum,
+    NoLinkToLeader,
+    DiskFull,
+    Disk,
+    Network,
+    Cpu,
+    Memory,
+    Leaderless,
+    Joining,
+    Behind,
+}
+
+impl Obstacle {
+    /// Returns the predicate of a sentence about these members.
+    pub fn of(self, members: Machines) -> String {
+        let was = if members.count() == 1 { "was" } else { "were" };
+        match self {
+            Obstacle::Down => format!("{was} down"),
+            Obstacle::Paused => format!("{was} paused"),
+            Obstacle::ClientsCutOff => format!("{was} cut off from the clients"),
+            Obstacle::NoQuorum => "could not reach a quorum".into(),
+            Obstacle::NoLinkToLeader => "could not reach the leader".into(),
+            Obstacle::DiskFull => "had a full disk".into(),
+            Obstacle::Disk => "had a slow or failing disk".into(),
+            Obstacle::Network => "had a slow or lossy network".into(),
+            Obstacle::Cpu => "had too little CPU time".into(),
+            Obstacle::Memory => "had too little memory".into(),
+            Obstacle::Leaderless => "had not found the leader".into(),
+            Obstacle::Joining => format!("{was} still joining"),
+            Obstacle::Behind => format!("{was} catching up"),
         }
     }
 }
@@ -265,15 +316,31 @@ impl Cluster {
         }
     }
 
-    /// Adapts the [`Cluster::cause`] of all writes to those of one region. The replication of other regions' writes is
-    /// no obstacle beside a member that cannot serve its clients.
-    pub fn regional_cause(&self, cause: Option<Cause>) -> Option<Cause> {
-        if !matches!(cause, None | Some(Cause::Replication)) {
-            return cause;
-        }
-        let Some(leader) = self.leader() else { return cause };
-        let cut_off = Machines::from_iter(self.members.keys().copied()).filter(|it| !self.are_connected(leader, it));
-        if cut_off.count() > 0 { Some(Cause::Leaderless(cut_off)) } else { self.unready_members().or(cause) }
+    /// Returns what would keep this member from serving a client now, apart from what stops the whole cluster.
+    pub fn obstacle_at(&self, machine: MachineId) -> Option<Obstacle> {
+        let member = self.members.get(&machine)?;
+        let has_fault_of = |victim: Victim| {
+            self.faults.values().any(|fault| fault.kind.victim() == victim && fault.machine == Some(machine))
+        };
+        let reached = self.members.keys().filter(|other| self.are_connected(machine, **other)).count();
+        let leader = self.leader().filter(|leader| *leader != machine);
+        Some(match self.state(machine) {
+            State::Down => Obstacle::Down,
+            State::Paused => Obstacle::Paused,
+            _ if has_fault_of(Victim::Clients) => Obstacle::ClientsCutOff,
+            _ if reached * 2 <= self.members.len() => Obstacle::NoQuorum,
+            _ if leader.is_some_and(|leader| !self.are_connected(machine, leader)) => Obstacle::NoLinkToLeader,
+            _ if member.status.is_some_and(|status| status.is_disk_full) => Obstacle::DiskFull,
+            _ if self.has_fault(FaultKind::NoSpace, machine) => Obstacle::DiskFull,
+            _ if has_fault_of(Victim::Disk) => Obstacle::Disk,
+            _ if has_fault_of(Victim::Messages) => Obstacle::Network,
+            _ if has_fault_of(Victim::Cpu) => Obstacle::Cpu,
+            _ if has_fault_of(Victim::Memory) => Obstacle::Memory,
+            State::Leaderless if leader.is_some() => Obstacle::Leaderless,
+            _ if member.status.is_some_and(|status| status.standing == Standing::Unbound) => Obstacle::Joining,
+            _ if member.applied > 0 && member.applied + BEHIND_ENTRIES < self.newest_applied() => Obstacle::Behind,
+            _ => return None,
+        })
     }
 
     fn unready_members(&self) -> Option<Cause> {

@@ -4,15 +4,17 @@ use std::cmp::Reverse;
 
 use detcd_core::api::{Code, Status};
 
-use super::cluster::{ActiveFault, Cause, Cluster, Machines};
+use super::cluster::{ActiveFault, Cause, Cluster};
+use super::explanation::Context;
+use super::incident::{self, Attempt, Kind, Operation};
 use super::outage::{self, Outage};
 use super::{Bar, Bucket, Overview, Sample, Series};
+use crate::describe;
 use crate::facts::Facts;
-use crate::history::{MS, Nanos, Outcome};
-use crate::impact::StepResult;
+use crate::history::{MS, Nanos, OpId, Outcome};
 use crate::impact::tally::{Class, End};
+use crate::impact::{Percentiles, StepResult};
 use crate::machine::MachineId;
-use crate::scenario::FaultKind;
 use crate::sorted::SortedMap;
 
 /// When a class has twice as many periods, the shorter half is dropped.
@@ -45,7 +47,9 @@ pub(in crate::impact) struct Collector {
     overview: Overview,
     cluster: Cluster,
     periods: [Periods; 2],
-    regional_periods: Periods,
+    operations: Vec<Operation>,
+    /// The start of the current attempt of each open call, that attempt, and the longest before it.
+    attempts: SortedMap<OpId, (Nanos, Attempt, Option<Attempt>)>,
     /// By its number, the index of each fault in the overview, and what it does. One that flaps starts again.
     faults: SortedMap<usize, (usize, ActiveFault)>,
 }
@@ -56,7 +60,8 @@ impl Collector {
             overview: Overview { bucket_ns: MS, ..Overview::default() },
             cluster: Cluster::default(),
             periods: Default::default(),
-            regional_periods: Periods::default(),
+            operations: Vec::new(),
+            attempts: SortedMap::new(),
             faults: SortedMap::new(),
         }
     }
@@ -87,10 +92,9 @@ impl Collector {
         change(self);
         self.cluster.add_to(&mut self.overview.buckets[index]);
         let now = self.overview.end;
-        let write_cause = self.cluster.cause(Class::Write);
-        self.periods[Class::Write as usize].set(now, write_cause);
-        self.periods[Class::Read as usize].set(now, self.cluster.cause(Class::Read));
-        self.regional_periods.set(now, self.cluster.regional_cause(write_cause));
+        for class in [Class::Write, Class::Read] {
+            self.periods[class as usize].set(now, self.cluster.cause(class));
+        }
     }
 
     pub fn event(&mut self, at: Nanos, machine: Option<MachineId>, facts: &Facts) {
@@ -108,12 +112,9 @@ impl Collector {
         let Some((number, kind, is_active)) = facts.fault else { return };
         if is_active && !self.faults.contains_key(&number) {
             let fault = ActiveFault { kind, machine, cut: facts.cut.clone() };
-            self.overview.faults.push(Bar {
-                from: at,
-                to: at,
-                label: label(&fault, self.cluster.leader()),
-                has_failed: false,
-            });
+            let label = facts.fault_label.clone().unwrap_or_else(|| describe::fault(kind.name(), machine, &facts.cut));
+            let label = with_leader(&label, self.cluster.leader());
+            self.overview.faults.push(Bar { from: at, to: at, label, has_failed: false });
             self.faults.insert(number, (self.overview.faults.len() - 1, fault));
         }
         let Some((index, fault)) = self.faults.get(&number) else { return };
@@ -137,14 +138,40 @@ impl Collector {
         }
     }
 
+    /// Notes that a call waits for this member from now on.
+    pub fn begin_attempt(&mut self, at: Nanos, op: OpId, machine: MachineId) {
+        let longest = self.end_attempts(at, op);
+        let attempt = Attempt { machine, waited: 0, obstacle: self.cluster.obstacle_at(machine) };
+        self.attempts.insert(op, (at, attempt, longest));
+    }
+
+    /// Returns the longest attempt of a call that has ended.
+    pub fn end_attempts(&mut self, at: Nanos, op: OpId) -> Option<Attempt> {
+        let (since, last, longest) = self.attempts.remove(&op)?;
+        // A fault may have caught it in flight.
+        let obstacle = last.obstacle.or_else(|| self.cluster.obstacle_at(last.machine));
+        let last = Attempt { waited: at.saturating_sub(since), obstacle, ..last };
+        longest.into_iter().chain([last]).max_by_key(|attempt| attempt.waited)
+    }
+
     /// Adds an operation that was due at `due_at`, and has ended at `at`.
-    pub fn operation(&mut self, class: Option<Class>, due_at: Nanos, at: Nanos, end: End) {
+    pub fn operation(
+        &mut self,
+        class: Option<Class>,
+        (due_at, at): (Nanos, Nanos),
+        end: End,
+        region: Option<usize>,
+        attempt: Option<Attempt>,
+    ) {
+        let kind = class.map_or(Kind::Other, |class| [Kind::Write, Kind::Read][class as usize]);
+        let is_error = !matches!(end, End::Ok { .. } | End::Rejected);
+        self.operations.push(Operation { due: due_at, end: at.max(due_at), kind, is_error, region, attempt, limit: 0 });
         let group = usize::from(!matches!(class, Some(Class::Write)));
         self.bucket(due_at).offered[group] += 1;
         let us = (at.saturating_sub(due_at) / 1_000).max(1);
         if let Some(class) = class {
             let worst_us = &mut self.bucket(due_at).worst_us[class as usize];
-            *worst_us = if matches!(end, End::Ok { .. } | End::Rejected) { us.max(*worst_us) } else { u64::MAX };
+            *worst_us = if is_error { u64::MAX } else { us.max(*worst_us) };
         }
         let series = match end {
             End::Ok { .. } | End::Rejected => {
@@ -159,16 +186,37 @@ impl Collector {
         *self.bucket(due_at).latencies.entry((series, us >> dropped_bits << dropped_bits)).or_default() += 1;
     }
 
-    /// Ends the run at `now`, and explains `outages`.
-    pub fn finish(mut self, origin: Nanos, now: Nanos, steps: &[StepResult], outages: Vec<Outage>) -> Overview {
+    /// Leaves out the operations that were due before the measurement, and counts the errors of the others.
+    pub fn measure_from(&mut self, started_at: Nanos) {
+        self.operations.retain(|operation| operation.due >= started_at);
+        self.operations.sort_by_key(|operation| operation.due);
+        for Operation { due, attempt, .. } in Vec::from_iter(self.operations.iter().copied().filter(|it| it.is_error)) {
+            if let Some(attempt) = attempt {
+                *self.bucket(due).errors.entry(attempt.machine).or_default() += 1;
+            }
+        }
+    }
+
+    /// Ends the run at `now`, and explains its incidents and `outages`.
+    pub fn finish(
+        mut self,
+        (origin, now): (Nanos, Nanos),
+        steps: &[StepResult],
+        regions: &[String],
+        mut outages: Vec<Outage>,
+    ) -> Overview {
         self.change_cluster(now, |_| {});
-        let mut overview = Overview { origin, ..self.overview };
+        let served = self.operations.iter().filter(|operation| !operation.is_error);
+        let usual_latency = Percentiles::of(served.map(|operation| operation.end - operation.due).collect()).p50;
+        let mut overview = Overview { origin, usual_latency, ..self.overview };
         overview.faults.iter_mut().for_each(|fault| fault.to = fault.to.min(overview.end));
         // A fault on several members is one bar.
         overview.faults.dedup_by(|next, bar| {
             let is_simultaneous = next.from.abs_diff(bar.from).max(next.to.abs_diff(bar.to)) < MS;
             let same_kind = next.label.split_once(' ').filter(|(kind, _)| bar.label.starts_with(&format!("{kind} ")));
+            let is_partition = [" from ", " to "].iter().any(|word| next.label.contains(word));
             let Some((_, members)) = same_kind else { return false };
+            let is_simultaneous = is_simultaneous && !is_partition;
             if is_simultaneous {
                 bar.label += &format!(", {members}");
             }
@@ -181,41 +229,38 @@ impl Collector {
             has_failed: step.is_unexpected_error || step.has_failed,
         }));
         overview.steps.sort_by_key(|step| step.from);
-        for periods in self.periods.iter_mut().chain([&mut self.regional_periods]) {
+        for periods in &mut self.periods {
             periods.set(overview.end, None);
             periods.ended.sort_by_key(|(from, ..)| *from);
         }
-        for mut outage in outages {
-            let periods = match outage.region {
-                Some(_) => &self.regional_periods.ended,
-                None => &self.periods[usize::from(!outage.is_of_writes)].ended,
-            };
-            if self.cluster.is_observed() {
+        let context = Context { periods: self.periods.each_ref().map(|periods| &periods.ended[..]), regions };
+        let alarms = context.periods[0].iter().filter(|(.., cause)| matches!(cause, Cause::Alarm(_)));
+        overview.alarms = alarms.map(|(from, to, _)| (*from, *to)).collect();
+        if self.cluster.is_observed() {
+            for outage in &mut outages {
+                let periods = context.periods[usize::from(!outage.is_of_writes)];
                 outage.causes = outage::causes(periods, outage.from, outage.to);
+                overview.add_hidden_alarm(outage);
             }
-            outage.name_faults(&overview, periods);
-            overview.outages.push(outage);
         }
-        overview.outages.sort_by_key(|outage| Reverse(outage.length()));
-        overview
+        outages.sort_by_key(|outage| Reverse(outage.length()));
+        incident::set_limits(&mut self.operations, &overview);
+        for (mut incident, operations) in incident::find(&self.operations, &overview) {
+            context.explain(&mut incident, operations, &mut outages);
+            let (from, to) = incident.interval();
+            (incident.after, incident.then) = overview.faults_around(from, to);
+            overview.incidents.push(incident);
+        }
+        Overview { outages, ..overview }
     }
 }
 
-/// Names a fault and its members. Those of a partition are the ones that lose the most links.
-fn label(ActiveFault { kind, machine, cut }: &ActiveFault, leader: Option<MachineId>) -> String {
-    if *kind == FaultKind::OneWayCut {
-        let senders = Machines::from_iter(cut.iter().map(|(from, _)| *from));
-        return format!("{} {senders} to {}", kind.name(), Machines::from_iter(cut.iter().map(|(_, to)| *to)));
-    }
-    let lost = |machine: MachineId| cut.iter().filter(|(from, to)| *from == machine || *to == machine).count();
-    let ends = || cut.iter().flat_map(|(from, to)| [*from, *to]);
-    let most = ends().map(lost).max();
-    let struck =
-        if cut.is_empty() { Vec::from_iter(*machine) } else { ends().filter(|it| Some(lost(*it)) == most).collect() };
-    let names = Machines::from_iter(struck.iter().copied());
-    match names.count() {
-        0 => kind.name().into(),
-        1 if Some(struck[0]) == leader => format!("{} {names} (leader)", kind.name()),
-        _ => format!("{} {names}", kind.name()),
-    }
+/// Marks the leader in the label of a fault.
+fn with_leader(label: &str, leader: Option<MachineId>) -> String {
+    let leader = leader.map(|leader| leader.to_string());
+    let marked = |word: &str| match leader.as_deref() {
+        Some(name) if word.trim_end_matches(',') == name => word.replace(name, &format!("{name} (leader)")),
+        _ => word.to_string(),
+    };
+    Vec::from_iter(label.split(' ').map(marked)).join(" ")
 }

@@ -1,22 +1,30 @@
-//! A whole run over time, in bounded buckets: latencies, load, the members' roles and lag, alarms and faults. It also
-//! has the longest outages, and what their time went on.
+//! A whole run over time, in bounded buckets: latencies, load, the members' roles, lag and errors, alarms and faults.
+//! It also has the incidents and the longest outages, with their causes.
 //!
 //! Unlike the figures of an [`Impact`](super::Impact), it uses what members say about themselves. No verdict depends
 //! on it.
 
 mod cluster;
 mod collector;
+mod explanation;
+mod headline;
+mod incident;
 mod outage;
+mod victims;
 
 use detcd_core::proto::etcdserverpb::AlarmType;
 
 pub use self::cluster::Sample;
 pub(super) use self::collector::Collector;
+pub use self::headline::Headline;
+pub(super) use self::incident::Attempt;
+pub use self::incident::Incident;
 pub use self::outage::Outage;
 pub(super) use self::outage::is_disruptive;
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::sorted::SortedMap;
+use crate::zero::Zero;
 
 /// The overview of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,6 +43,12 @@ pub struct Overview {
     pub steps: Vec<Bar>,
     /// The longest outages of writes and of reads, the longest first.
     pub outages: Vec<Outage>,
+    /// The incidents, in the order of their starts.
+    pub incidents: Vec<Incident>,
+    /// When each alarm began and ceased to be the obstacle of writes.
+    alarms: Vec<(Nanos, Nanos)>,
+    /// The median latency of the successful operations.
+    usual_latency: Nanos,
 }
 
 /// What has happened in one interval.
@@ -50,6 +64,8 @@ pub struct Bucket {
     pub worst_us: [u64; 2],
     /// The members that had started.
     pub members: SortedMap<MachineId, MemberSummary>,
+    /// By the member that they waited for, those that were due and had errors.
+    pub errors: SortedMap<MachineId, u64>,
     /// An alarm that was active.
     pub alarm: Option<AlarmType>,
 }
@@ -115,6 +131,7 @@ impl Bucket {
         }
         other.latencies.iter().for_each(|(key, count)| *self.latencies.entry(*key).or_default() += count);
         other.members.iter().for_each(|(machine, member)| self.add_member(*machine, *member));
+        other.errors.iter().for_each(|(machine, count)| *self.errors.entry(*machine).or_default() += count);
         self.alarm = self.alarm.or(other.alarm);
     }
 
@@ -144,36 +161,10 @@ impl Overview {
         self.buckets.chunks(count).map(merged).collect()
     }
 
-    /// Returns the median latency of the successful operations.
-    fn usual_latency(&self) -> Nanos {
-        let all = self.coarser(usize::MAX).pop().unwrap_or_default().latencies.into_iter();
-        let mut counts =
-            Vec::from_iter(all.filter(|((series, _), _)| *series <= Series::Write).map(|((_, us), count)| (us, count)));
-        counts.sort_unstable();
-        let mut left = counts.iter().map(|(_, count)| count).sum::<u64>() / 2;
-        let median = counts.iter().find(|(_, count)| left.checked_sub(*count).map(|rest| left = rest).is_none());
-        median.map_or(0, |(us, _)| us * 1_000)
+    /// Returns the zero of the scenario's clock.
+    pub fn zero(&self) -> Zero {
+        Zero(self.origin)
     }
-
-    /// Formats a time of the run as a scenario file has it, and as a trace has it.
-    pub fn time(&self, at: Nanos) -> String {
-        match at.checked_sub(self.origin).map(|ns| ns / MS) {
-            _ if self.origin == 0 => format!("{} ms", at / MS),
-            Some(ms) => format!("{} ({} ms of the run)", file_time(ms), at / MS),
-            None => format!("{} ms, in the warm-up", at / MS),
-        }
-    }
-}
-
-/// Formats a time as the value of `at`, such as `1.5s` or `20m`.
-pub fn file_time(ms: u64) -> String {
-    match (ms / 60_000, ms % 60_000) {
-        (0..5, _) => {}
-        (minutes, 0) => return format!("{minutes}m"),
-        (minutes, rest) => return format!("{minutes}m{}", file_time(rest)),
-    }
-    let seconds = format!("{}.{:03}", ms / 1_000, ms % 1_000);
-    format!("{}s", seconds.trim_end_matches('0').trim_end_matches('.'))
 }
 
 /// Formats a duration with two or three digits.

@@ -1,17 +1,14 @@
-//! Explains an outage: what preceded it, and what its time went on.
+//! Explains an outage or an incident: what preceded it, and what its time went on.
 
 use std::cmp::Reverse;
 
 use super::cluster::Cause;
-use super::{Bar, Bucket, Overview, Series, State, duration};
+use super::{Bar, Overview, duration};
 use crate::history::{MS, Nanos};
 
-/// A wait that is shorter than this, or than three usual operations, is only listed if it exceeds a bound.
-const NOTABLE_MIN: Nanos = 100 * MS;
 /// How long before an outage a fault or step may have ended, to be named.
 const RECENT: Nanos = 3_000 * MS;
 const NAMED_MAX: usize = 3;
-const LISTED_MAX: usize = 5;
 
 /// The commands of steps that are no faults, but can begin an outage.
 const DISRUPTIVE: [&str; 10] = [
@@ -32,18 +29,14 @@ const DISRUPTIVE: [&str; 10] = [
 pub struct Outage {
     /// False if it is of reads.
     pub is_of_writes: bool,
-    /// The region, if only its clients are counted.
-    pub region: Option<String>,
     /// When it began.
     pub from: Nanos,
     /// When it ended.
     pub to: Nanos,
-    /// The faults or the step that preceded it, the latest first.
-    pub after: Vec<String>,
-    /// The faults that began during it.
-    pub then: Vec<String>,
     /// What its time went on, in order. Shares below 5 % are omitted.
     pub causes: Vec<(String, Nanos)>,
+    /// Whether an incident names it. Otherwise it is short, or a gap between the arrivals of operations.
+    pub is_in_incident: bool,
 }
 
 impl Outage {
@@ -52,13 +45,36 @@ impl Outage {
         self.to - self.from
     }
 
-    fn overlap(&self, from: Nanos, to: Nanos) -> Nanos {
+    pub(super) fn overlap(&self, from: Nanos, to: Nanos) -> Nanos {
         self.to.min(to).saturating_sub(self.from.max(from))
+    }
+
+    /// Returns whether the bound in the message `excess` is about its operations.
+    pub(super) fn is_bounded_by(&self, excess: &str) -> bool {
+        self.is_of_writes != excess.starts_with("read")
+    }
+
+    pub(super) fn noun(&self) -> &'static str {
+        if self.is_of_writes { "write" } else { "read" }
+    }
+
+    pub(super) fn describe(&self, noun: &str) -> String {
+        format!("no {noun} succeeded for {}{}", duration(self.length()), listing(&self.causes))
+    }
+}
+
+/// Lists causes after a colon. Several have their durations.
+fn listing(causes: &[(String, Nanos)]) -> String {
+    let timed = |(cause, ns): &(String, Nanos)| format!("{cause} ({})", duration(*ns));
+    match causes {
+        [] => String::new(),
+        [(cause, _)] => format!(": {cause}"),
+        all => format!(": {}", Vec::from_iter(all.iter().map(timed)).join(", ")),
     }
 }
 
 /// Adds up the parts of `periods` between `from` and `to` by their cause.
-pub(super) fn causes(periods: &[(Nanos, Nanos, Cause)], from: Nanos, to: Nanos) -> Vec<(String, Nanos)> {
+pub(super) fn sums(periods: &[(Nanos, Nanos, Cause)], from: Nanos, to: Nanos) -> Vec<(Cause, Nanos)> {
     let mut sums: Vec<(Cause, Nanos)> = Vec::new();
     for &(start, end, cause) in periods.iter().filter(|(start, end, _)| *start < to && *end > from) {
         let ns = end.min(to) - start.max(from);
@@ -67,6 +83,12 @@ pub(super) fn causes(periods: &[(Nanos, Nanos, Cause)], from: Nanos, to: Nanos) 
             None => sums.push((cause, ns)),
         }
     }
+    sums
+}
+
+/// Says what the time between `from` and `to` went on.
+pub(super) fn causes(periods: &[(Nanos, Nanos, Cause)], from: Nanos, to: Nanos) -> Vec<(String, Nanos)> {
+    let sums = sums(periods, from, to);
     let rest = to - from - sums.iter().map(|(_, ns)| ns).sum::<Nanos>();
     let named = sums.into_iter().map(|(cause, ns)| (cause.to_string(), ns));
     let all = named.chain([("clients waiting or retrying despite a leader".into(), rest)]);
@@ -78,108 +100,61 @@ pub(in crate::impact) fn is_disruptive(step: &str) -> bool {
     DISRUPTIVE.iter().any(|command| step.trim_start_matches("until ").starts_with(command))
 }
 
+/// Returns the labels of the first bars. A fault that strikes a member twice is named once.
 fn labels(bars: &[&Bar]) -> Vec<String> {
-    let more = (bars.len() > NAMED_MAX).then(|| format!("{} more", bars.len() - NAMED_MAX));
-    bars.iter().take(NAMED_MAX).map(|bar| bar.label.clone()).chain(more).collect()
-}
-
-impl Outage {
-    /// Names the faults that were active at its start and a later step, or else the fault that has ended last.
-    pub(super) fn name_faults(&mut self, overview: &Overview, periods: &[(Nanos, Nanos, Cause)]) {
-        // It begins when the first operation is due that a fault then catches in flight.
-        let latest = self.to.min(self.from + 3 * overview.usual_latency() + 20 * MS);
-        let is_recent = |bar: &&Bar| bar.from <= latest && bar.to + RECENT >= self.from;
-        let faults = overview.faults.iter().rev().filter(is_recent);
-        let mut named = Vec::from_iter(faults.clone().filter(|fault| fault.to >= self.from));
-        // A step that follows an alarm has not raised it.
-        let mut alarms = periods.iter().filter(|(.., cause)| matches!(cause, Cause::Alarm(_)));
-        let raised = alarms.find(|(from, to, _)| (*from..*to).contains(&self.from)).map_or(latest, |(from, ..)| *from);
-        let step =
-            overview.steps.iter().filter(is_recent).rfind(|step| step.from <= raised && is_disruptive(&step.label));
-        named.extend(step.filter(|step| step.to >= self.from || named.iter().all(|fault| fault.from < step.from)));
-        named.sort_by_key(|bar| Reverse(bar.from));
-        let ended = faults.max_by_key(|fault| fault.to).map(|fault| format!("the end of {}", fault.label));
-        self.after = if named.is_empty() { Vec::from_iter(ended) } else { labels(&named) };
-        self.then = labels(&Vec::from_iter(overview.faults.iter().filter(|it| latest < it.from && it.from < self.to)));
+    let plain = |label: &str| label.replace(" (leader)", "");
+    let mut labels: Vec<String> = Vec::new();
+    for bar in bars {
+        match labels.iter_mut().find(|label| plain(label) == plain(&bar.label)) {
+            Some(label) if label.len() < bar.label.len() => label.clone_from(&bar.label),
+            Some(_) => {}
+            None => labels.push(bar.label.clone()),
+        }
     }
+    let more = (labels.len() > NAMED_MAX).then(|| format!("{} more", labels.len() - NAMED_MAX));
+    labels.into_iter().take(NAMED_MAX).chain(more).collect()
 }
 
 impl Overview {
-    /// Returns the outages that a reader should see. `excess` is the message of an exceeded bound, or empty. The outage
-    /// that is nearest to that comes first, and then the longest ones.
-    pub fn notable_outages(&self, excess: &str) -> Vec<&Outage> {
-        let shortest = NOTABLE_MIN.max(self.outages.first().map_or(0, |longest| longest.length() / 20));
-        let shortest = shortest.max(3 * self.usual_latency());
-        // An outage of reads or of one region says nothing new, if nobody could write either.
-        let is_general = |it: &Outage| it.is_of_writes && it.region.is_none();
-        let is_covered = |it: &Outage| {
-            self.outages.iter().any(|other| is_general(other) && other.overlap(it.from, it.to) * 2 > it.length())
-        };
-        let focus = self.excess_interval(excess);
-        let is_focus = |it: &Outage| focus == Some((it.from, it.to)) && is_bounded(it, excess);
-        let is_notable = |it: &&Outage| is_focus(it) || it.length() >= shortest && (is_general(it) || !is_covered(it));
-        let mut notable = Vec::from_iter(self.outages.iter().filter(is_notable));
-        notable.sort_by_key(|it| !is_focus(it));
-        notable.truncate(LISTED_MAX);
-        notable
+    /// Returns the faults, and the steps that can begin an outage.
+    pub(super) fn disturbances(&self) -> impl Iterator<Item = &Bar> {
+        self.faults.iter().chain(self.steps.iter().filter(|step| is_disruptive(&step.label)))
     }
 
-    /// Returns the interval that has contributed most to an exceeded bound, given its message.
-    pub fn excess_interval(&self, excess: &str) -> Option<(Nanos, Nanos)> {
-        let mut outages = self.outages.iter().filter(|it| is_bounded(it, excess));
-        let leader = |bucket: &Bucket| bucket.members.iter().find(|(_, it)| it.state == State::Leader).map(|it| *it.0);
-        let first_leader = self.buckets.iter().find_map(leader);
-        let count = |bucket: &Bucket, wanted: Series| -> u64 {
-            bucket.latencies.iter().filter(|((series, _), _)| *series == wanted).map(|(_, count)| count).sum()
-        };
-        let weight: &dyn Fn(&Bucket) -> u64 = match excess.split(' ').next()? {
-            "" => return None,
-            "write_p99_ms" => &|bucket| bucket.worst_us[0],
-            "read_p99_ms" => &|bucket| bucket.worst_us[1],
-            "leader_changes" => &|bucket| u64::from(leader(bucket) != first_leader),
-            "failed" => &|bucket| count(bucket, Series::Failed),
-            "indeterminate" => &|bucket| count(bucket, Series::Indeterminate),
-            "unsent" => &|bucket| bucket.offered.iter().sum::<u64>() - bucket.latencies.values().sum::<u64>(),
-            "watch_lag_p99_ms" => &|bucket| bucket.members.values().map(|member| member.lag).max().unwrap_or(0),
-            _ => return outages.next().map(|longest| (longest.from, longest.to)),
-        };
-        // The first election counts in no figure, nor does the bucket in which it ends.
-        let is_served = |bucket: &Bucket| bucket.completed != [0, 0] && leader(bucket).is_some();
-        let measured = (0..).zip(&self.buckets).skip_while(|(_, bucket)| !is_served(bucket));
-        let (index, worst) = measured.min_by_key(|(_, bucket)| Reverse(weight(bucket)))?;
-        let from = index * self.bucket_ns;
-        let to = from + self.bucket_ns + worst.slowest_us() * 1_000;
-        let outage = outages.find(|it| it.length() >= NOTABLE_MIN && it.overlap(from, to) > 0);
-        Some(outage.map_or((from, to), |it| (it.from, it.to)))
+    /// Names the faults that were active at `from` and a later step, or else the fault that has ended last. Then names
+    /// the faults that began before `to`.
+    pub(super) fn faults_around(&self, from: Nanos, to: Nanos) -> (Vec<String>, Vec<String>) {
+        // Trouble begins when the first operation is due that a fault then catches in flight.
+        let latest = to.min(from + 3 * self.usual_latency + 20 * MS);
+        let is_recent = |bar: &&Bar| bar.from <= latest && bar.to + RECENT >= from;
+        let faults = self.faults.iter().rev().filter(is_recent);
+        let mut named = Vec::from_iter(faults.clone().filter(|fault| fault.to >= from));
+        // A step that follows an alarm has not raised it.
+        let raised = self.alarm_start(from).unwrap_or(latest);
+        let step = self.steps.iter().filter(is_recent).rfind(|step| step.from <= raised && is_disruptive(&step.label));
+        named.extend(step.filter(|step| step.to >= from || named.iter().all(|fault| fault.from < step.from)));
+        named.sort_by_key(|bar| Reverse(bar.from));
+        let ended = faults.max_by_key(|fault| fault.to).map(|fault| format!("the end of {}", fault.label));
+        let after = if named.is_empty() { Vec::from_iter(ended) } else { labels(&named) };
+        let then = Vec::from_iter(self.faults.iter().filter(|fault| latest < fault.from && fault.from < to));
+        (after, labels(&then))
     }
 
-    /// Says when an outage began and after what, and then what its time went on.
-    pub fn explain(&self, outage: &Outage) -> [String; 2] {
-        let class = if outage.is_of_writes { "write" } else { "read" };
-        let region = outage.region.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
-        let mut when = format!("No {class}{region} for {} from {}", duration(outage.length()), self.time(outage.from));
-        for (word, labels) in [("after", &outage.after), ("then", &outage.then)] {
-            if !labels.is_empty() {
-                when += &format!(", {word} {}", labels.join(" and "));
-            }
-        }
-        let causes = outage.causes.iter().map(|(cause, ns)| format!("{cause} for {}", duration(*ns)));
-        [when, Vec::from_iter(causes.chain(self.hidden_alarm(outage))).join("; ")]
+    /// Returns when the alarm was raised that is active at `at`.
+    fn alarm_start(&self, at: Nanos) -> Option<Nanos> {
+        self.alarms.iter().find(|(from, to)| (*from..*to).contains(&at)).map(|(from, _)| *from)
     }
 
-    /// Names an alarm that lasted for most of an outage of writes, if other causes came first.
-    fn hidden_alarm(&self, outage: &Outage) -> Option<String> {
+    /// Adds an alarm that lasted for most of an outage of writes to its causes, if others came first.
+    pub(super) fn add_hidden_alarm(&self, outage: &mut Outage) {
         let first = (outage.from / self.bucket_ns) as usize;
         let buckets = self.buckets.iter().take(outage.to.div_ceil(self.bucket_ns) as usize).skip(first);
-        let mut alarms = buckets.clone().filter_map(|bucket| bucket.alarm);
-        let is_lasting = alarms.clone().count() * 2 > buckets.count();
-        let alarm = Cause::Alarm(alarms.next()?).to_string();
+        let alarms = Vec::from_iter(buckets.clone().filter_map(|bucket| bucket.alarm));
+        let Some(alarm) = alarms.first().map(|alarm| Cause::Alarm(*alarm).to_string()) else { return };
         let is_named = outage.causes.iter().any(|(cause, _)| *cause == alarm);
-        (outage.is_of_writes && is_lasting && !is_named).then(|| format!("meanwhile also a {alarm}"))
+        if outage.is_of_writes && alarms.len() * 2 > buckets.count() && !is_named {
+            let length = outage.length().min(alarms.len() as u64 * self.bucket_ns);
+            outage.causes.push((format!("meanwhile also a {alarm}"), length));
+        }
     }
-}
-
-/// Returns whether the bound in the message `excess` is about the clients and the operations of an outage.
-fn is_bounded(outage: &Outage, excess: &str) -> bool {
-    outage.region.is_none() && outage.is_of_writes != excess.starts_with("read")
 }

@@ -51,6 +51,17 @@ pub struct Step {
     pub line: Option<u64>,
 }
 
+/// What a `fill` step writes.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Fill {
+    /// Its place among the steps.
+    pub index: usize,
+    pub keys: u64,
+    pub value_bytes: u64,
+    pub prefix: bytes::Bytes,
+}
+
 impl Step {
     /// Returns the step that does `action`.
     pub fn doing(action: String) -> Step {
@@ -118,6 +129,16 @@ impl Scenario {
     /// Returns the valid steps with their commands.
     pub(crate) fn commands(&self) -> impl Iterator<Item = (&Step, Command)> {
         self.parsed_steps().filter_map(|(step, command)| Some((step, command.ok()?)))
+    }
+
+    /// Returns the `fill` steps.
+    #[doc(hidden)]
+    pub fn fills(&self) -> Vec<Fill> {
+        let fill = |(index, (_, command))| match command {
+            Ok(Command::Fill { keys, value_bytes, prefix }) => Some(Fill { index, keys, value_bytes, prefix }),
+            _ => None,
+        };
+        self.parsed_steps().enumerate().filter_map(fill).collect()
     }
 
     /// Returns the highest number of a machine that a step adds, or 0.

@@ -111,6 +111,7 @@ impl ClientSide<'_, '_> {
         if !can_send {
             return self.retry_until_deadline(client, Status::Stopped);
         }
+        self.run.record.meter.attempt(self.run.now(), asked.0, machine);
         if !state.has_timer {
             state.has_timer = true;
             self.run.at(state.gives_up_at, Event::GiveUp { client });

@@ -124,7 +124,7 @@ impl World<'_> {
             // A later step may end it at any time.
             let is_open = self.run.plan.script.owns(&fault) && fault.end >= self.run.plan.heal_at;
             let duration = if is_open { String::new() } else { format!(" for {} ms", fault.duration_ns() / MS) };
-            let kind = format!("{}{}", fault.kind.name(), fault.kind.spell_variant(strike.variant));
+            let kind = format!("{}{}", self.run.plan.script.verb(&fault), fault.kind.spell_variant(strike.variant));
             format!("FAULT {kind} ({}){duration}{strength}", self.run.plan.script.name(&fault))
         });
     }
@@ -141,6 +141,7 @@ impl World<'_> {
             return self.run.record.say(|| "which changes nothing".into());
         }
         self.run.record.fault(self.run.now(), number, kind, true);
+        self.run.record.label_fault(number, self.run.plan.script.verb(&strike.fault), &strike.links);
         self.run.record.fact(|facts| facts.variant = strike.variant);
         if kind.is_instant() {
             self.settle_strike(number);
@@ -210,6 +211,7 @@ impl World<'_> {
 
     fn settle_strike(&mut self, number: usize) {
         if !self.nemesis.schedule.settle(number, &self.cluster) {
+            self.run.record.meter.dismiss_fault(number);
             self.run.record.say(|| "it had no effect".into());
         }
     }
@@ -247,7 +249,8 @@ impl World<'_> {
         let fault = strike.fault;
         self.run.begin(tag::FAULT_END, None);
         self.run.record.number(fault.id);
-        self.run.record.say(|| format!("fault {} ({}) ends", fault.kind.name(), self.run.plan.script.name(&fault)));
+        let script = &self.run.plan.script;
+        self.run.record.say(|| format!("fault {} ({}) ends", script.verb(&fault), script.name(&fault)));
         self.run.record.fault(self.run.now(), strike.number, fault.kind, false);
         if !fault.kind.cuts_links() {
             self.run.report(KernelEvent::FaultEnded(strike.machine));

@@ -35,6 +35,7 @@ use detcd_sim::faults::{Deviation, Episode};
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, PROBES};
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::members::Members;
+use detcd_sim::plan::Script;
 use detcd_sim::record::{Record, Sink};
 use detcd_sim::report::Costs;
 use detcd_sim::scenario::{FaultKind, Variant};
@@ -92,6 +93,7 @@ pub(crate) struct Checkers<'a> {
     faults: BTreeMap<FaultKey, (usize, &'static str)>,
     /// The numbers of the strikes that had no effect.
     idle_faults: Vec<usize>,
+    script: Script,
     /// The kinds of the faults that a user's program has met, once it has ended. No others count then.
     met_by_program: Option<Vec<&'static str>>,
     marks: BTreeMap<&'static str, u64>,
@@ -131,6 +133,7 @@ impl<'a> Checkers<'a> {
         if has_history {
             record.meter.add_regions(&world.plan);
         }
+        let encounters = || Rc::new(Encounters::new(world.plan.zero()).into());
         Checkers {
             is_overloaded,
             record,
@@ -138,7 +141,7 @@ impl<'a> Checkers<'a> {
             deviations: Vec::new(),
             history: has_history.then(|| StreamingChecker::new(&header)),
             promises: has_operator.then(Promises::default),
-            program: world.settings.is_for_program.then(Default::default),
+            program: world.settings.is_for_program.then(|| (Mistakes::default(), encounters())),
             warnings: Vec::new(),
             denies_warnings: false,
             has_client_input: false,
@@ -155,6 +158,7 @@ impl<'a> Checkers<'a> {
             message_bytes: 0,
             faults: BTreeMap::new(),
             idle_faults: Vec::new(),
+            script: world.plan.script.clone(),
             met_by_program: None,
             marks: BTreeMap::new(),
         }
@@ -235,6 +239,7 @@ impl<'a> Checkers<'a> {
             Event::History(event) => self.client_event(now, event)?,
             Event::LoadStarted(is_assigned) => self.is_assigned = is_assigned,
             Event::CallAssigned(op, due) => self.record.meter.assign_call(op, due),
+            Event::Attempted(op, machine) => self.record.meter.attempt(now, op, machine),
             Event::WatcherAssigned(watcher, due) => self.record.meter.assign_watcher(watcher, due),
             Event::Unconnected(due, request) => self.record.meter.add_unconnected(due, now, &request),
             Event::StepEnded(result) => self.record.step(now, result),
@@ -336,7 +341,8 @@ impl<'a> Checkers<'a> {
         self.record.number(id);
         // The author of a program has no use for a fault's number.
         let is_for_program = self.program.is_some();
-        let title = || format!("{}{}", kind.name(), kind.spell_variant(variant));
+        let verb = self.script.verb(fault);
+        let title = || format!("{verb}{}", kind.spell_variant(variant));
         let name = || if is_for_program { title() } else { format!("{} (number {id})", title()) };
         self.record.say(|| match is_active {
             true if fault.end == Nanos::MAX || kind.is_instant() => format!("FAULT {}", name()),
@@ -347,6 +353,9 @@ impl<'a> Checkers<'a> {
             self.record.say(|| describe::cut(&cut));
         }
         self.record.fault(now, index, kind, is_active);
+        if index == next.0 {
+            self.record.label_fault(index, verb, &cut);
+        }
         self.record.fact(|facts| facts.cut = cut);
         self.record.fact(|facts| facts.variant = variant);
     }
@@ -458,8 +467,10 @@ impl<'a> Checkers<'a> {
         self.history.as_mut().map_or(Ok(()), |history| history.take(&Line { at, what }))
     }
 
-    pub fn report(self, scenario: &Scenario, seed: u64, world: &World) -> RunReport {
+    pub fn report(mut self, scenario: &Scenario, seed: u64, world: &World) -> RunReport {
         let mut faults = BTreeMap::new();
+        let idle = self.faults.iter().filter(|((number, _), _)| self.idle_faults.contains(number));
+        idle.for_each(|(_, (index, _))| self.record.meter.dismiss_fault(*index));
         let met = self.faults.into_iter().filter(|((number, _), _)| !self.idle_faults.contains(number));
         let kinds = self.met_by_program.unwrap_or_else(|| met.map(|(_, (_, kind))| kind).collect());
         kinds.into_iter().for_each(|kind| *faults.entry(kind).or_default() += 1);

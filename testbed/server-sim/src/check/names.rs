@@ -13,8 +13,9 @@ use crate::operations::key_ranges;
 const KEY_BYTES_MAX: usize = 100;
 const VALUE_BYTES_MAX: usize = 40;
 
-pub(crate) fn seconds(at: Nanos) -> String {
-    format!("{}.{:03} s", at / MS / 1_000, at / MS % 1_000)
+/// Formats a duration.
+pub(crate) fn seconds(ns: Nanos) -> String {
+    format!("{}.{:03} s", ns / MS / 1_000, ns / MS % 1_000)
 }
 
 pub(super) fn quoted(bytes: &[u8]) -> String {
@@ -76,7 +77,7 @@ pub(super) fn call(call: &Call, served: &Served) -> String {
         (Request::Txn(_), _) => format!("transaction on {named}"),
         (other, _) => format!("{} call", other.name().replace('_', " ")),
     };
-    format!("the {what} at {}", seconds(call.at))
+    format!("the {what} at {}", served.zero.time(call.at))
 }
 
 pub(super) fn watch(watch: &Watch) -> String {

@@ -186,9 +186,9 @@ impl Cluster {
         if let Some(Write { key, acknowledged_at, .. }) = missing.first() {
             let count = missing.len();
             let all = self.promised(asked_at).count();
-            let ms = acknowledged_at / MS;
+            let ms = asked_at.saturating_sub(*acknowledged_at) / MS;
             return Err(format!(
-                "lacks {count} of {all} promised keys, such as {key}, which was acknowledged at {ms} ms"
+                "lacks {count} of {all} promised keys, such as {key}, which was acknowledged {ms} ms earlier"
             ));
         }
         if self.reunited_at.is_none_or(|at| asked_at < at) {

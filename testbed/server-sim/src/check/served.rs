@@ -11,6 +11,7 @@ use detcd_core::proto::etcdserverpb::WatchResponse;
 use detcd_core::proto::mvccpb::{Event, KeyValue};
 use detcd_core::types::Revision;
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, WatcherId};
+use detcd_sim::zero::Zero;
 
 use super::leases::{Expired, Leases, Place};
 use crate::event::Route;
@@ -86,6 +87,8 @@ pub(super) struct Watch {
 
 #[derive(Default)]
 pub(super) struct Served {
+    /// The end of the warm-up, at which the program starts.
+    pub zero: Zero,
     pub calls: BTreeMap<OpId, Call>,
     pub watches: BTreeMap<WatcherId, Watch>,
     pub leases: Leases,

@@ -58,6 +58,10 @@ impl Dialer for Members {
         self.0.outcome(Box::pin(messages::send(&mut connection.client, request)).await)
     }
 
+    fn attempt(&self, op: OpId, machine: MachineId) {
+        self.0.world().emit(Event::Attempted(op, machine));
+    }
+
     fn new_client(&self) -> ClientId {
         ClientId(self.0.new_number())
     }

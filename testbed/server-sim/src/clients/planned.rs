@@ -146,6 +146,7 @@ impl Transport for Planned<'_> {
         let id = OpId(self.op.id);
         let draw = nth(self.op.draw, 902);
         self.clients.world().emit(Event::CallAssigned(id, self.op.into()));
+        self.clients.world().emit(Event::Attempted(id, connection.0.machine));
         match request {
             Request::Range(range)
                 if !range.range_end.is_empty()

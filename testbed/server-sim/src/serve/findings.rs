@@ -132,6 +132,7 @@ impl<'a> Findings<'a> {
         let observed = Observed {
             impact: None,
             path: None,
+            zero: run.zero,
             title: format!("{}; {}", run.title(), run.counts()),
             scenario: run.trial.source.toml.clone(),
             lines: run.lines.clone(),

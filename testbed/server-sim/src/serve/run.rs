@@ -17,6 +17,7 @@ use detcd_sim::facts::WARNING;
 use detcd_sim::history::Nanos;
 use detcd_sim::plan::Plan;
 use detcd_sim::tested::Tested;
+use detcd_sim::zero::Zero;
 use detcd_sim::{RunOptions, Scenario, TraceLine};
 use tokio::runtime::{Builder, Runtime};
 
@@ -27,7 +28,7 @@ use super::ports::Ports;
 use super::ready::Readiness;
 use super::selection::{FaultName, Selection};
 use super::{process_faults, quoted, say};
-use crate::check::{Account, seconds};
+use crate::check::Account;
 use crate::event::Event;
 use crate::host::call_faults::CallFault;
 use crate::host::executor::spawn;
@@ -85,6 +86,7 @@ pub(super) struct Run<'a> {
     /// How long the program ran after the fault phase, in nanoseconds, if faults were planned.
     pub outlasted: u64,
     pub lines: Vec<TraceLine>,
+    pub zero: Zero,
 }
 
 impl Run<'_> {
@@ -163,9 +165,10 @@ impl<'a> Trial<'a> {
         let Trial { args, seed, .. } = self;
         let scenario = &*self.scenario()?;
         let mut lines = VecDeque::new();
+        let zero = Zero::of(scenario, seed);
         let mut sink = |line: &TraceLine| {
             if !self.is_rerun {
-                narrate(line, args.quiet);
+                narrate(line, zero, args.quiet);
             }
             if !args.command.is_empty() || args.keep {
                 lines.drain(..lines.len() / EVENTS_MAX);
@@ -237,6 +240,7 @@ impl<'a> Trial<'a> {
             fitting,
             outlasted,
             lines,
+            zero,
         })
     }
 
@@ -329,8 +333,8 @@ impl<'a> Trial<'a> {
 }
 
 /// Prints warnings, faults and steps as they happen.
-fn narrate(line: &TraceLine, is_quiet: bool) {
-    let at = || format!("{:>9}", seconds(line.at));
+fn narrate(line: &TraceLine, zero: Zero, is_quiet: bool) {
+    let at = || format!("{:>9}", zero.time(line.at));
     if let Some(warning) = line.text.strip_prefix(WARNING) {
         say(format!("{}  warning: {warning}", at()));
     } else if (line.facts.kind == "program" || line.text.starts_with("STEP ")) && !is_quiet {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use detcd_scenarios::campaign::runner::describe;
+use detcd_scenarios::campaign::runner::describe_from;
 
 use super::command::End;
 use super::run::Run;
@@ -91,7 +91,7 @@ impl Run<'_> {
     pub fn verdict(&self) -> Verdict {
         match (&self.ending, self.end) {
             (Some(ending), _) if ending.checker == crate::program::CHECKER => Verdict::Failed(ending.detail.clone()),
-            (Some(ending), _) => Verdict::Failed(describe(ending)),
+            (Some(ending), _) => Verdict::Failed(describe_from(self.zero, ending)),
             (None, End::Interrupted(_)) => Verdict::Stopped,
             (None, End::Skipped) => Verdict::Inconclusive(self.end.to_string()),
             (None, _) => self.why_inconclusive().map_or(Verdict::Ok, Verdict::Inconclusive),

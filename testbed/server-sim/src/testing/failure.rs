@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use detcd_replay::origin::{Origin, Simulated};
 use detcd_replay::report::{ProgramRun, write_program_report};
 use detcd_replay::shrink::smaller_within;
-use detcd_scenarios::campaign::runner::{describe_checker_violation, differs_when_repeated, quoted};
+use detcd_scenarios::campaign::runner::{describe_from, differs_when_repeated, ending_of, quoted};
 use detcd_scenarios::catalogue::Source;
 use detcd_sim::{RunOptions, RunReport};
 
@@ -53,9 +53,10 @@ impl Failure {
         account: Account,
     ) -> Failure {
         let (seed, digest) = (run.seed, run.digest.to_string());
-        let violation = run.verdict.violation().map(describe_checker_violation).expect("the run has failed");
+        let zero = run.impact.zero();
+        let violation = describe_from(zero, &ending_of(run).expect("the run has failed"));
         let divergence = differs_when_repeated(&source, seed, run);
-        let divergence = divergence.map(|it| format!("at {} ms, {}", it.at_ns / 1_000_000, it.detail));
+        let divergence = divergence.map(|it| format!("at {}, {}", zero.time(it.at_ns), it.detail));
         let mut failure = Failure { seed, digest, violation, warnings, divergence, ..Failure::default() };
         if failure.divergence.is_none() {
             let full = Simulated { source, seed, options: RunOptions::default(), warning: None };

@@ -87,7 +87,7 @@ fn a_recording_that_begins_late_has_the_keys_whether_or_not_the_recovery_fits_in
         wait_for("the recording to go on", || which.what.join("served").exists());
         cluster.terminate(0).expect("it stops");
         assert_ne!(cluster.members()[0].log().contains("it is left out of the recording"), has_space);
-        let state = moments::state(&StateArgs { which, at_ms: u64::MAX }).expect("it can be played");
+        let state = moments::state(&StateArgs { which, at: None, at_ms: Some(u64::MAX) }).expect("it can be played");
         assert!(state.ends_with("none\n  a = \"v\" of revision 63\n  b = \"v\" of revision 65"), "{state}");
     }
 }

@@ -8,6 +8,7 @@ use detcd_core::types::Revision;
 use detcd_sim::history::Outcome;
 use detcd_sim::scenario::FaultKind::{LostReply, LostRequest};
 use detcd_sim::sorted::SortedSet;
+use detcd_sim::zero::Zero;
 
 use super::story::{Effect, Harm};
 use super::{Call, Encounters, Symptom};
@@ -28,13 +29,13 @@ fn answered_at(call: &Call) -> Option<Revision> {
     Some(call.response()?.header()?.revision)
 }
 
-fn describe_retry(retry: &Call) -> String {
+fn describe_retry(retry: &Call, zero: Zero) -> String {
     let result = match &retry.end {
         Some((_, Outcome::Ok(Response::Txn(txn)))) if !txn.succeeded => "failed its compare".into(),
         Some((_, Outcome::Failed(status))) => format!("failed with \"{}\"", status.message()),
         _ => retry.written().map_or("succeeded".into(), |revision| format!("committed at revision {revision}")),
     };
-    format!("; the same request at {} {result}", seconds(retry.at))
+    format!("; the same request at {} {result}", zero.time(retry.at))
 }
 
 impl Encounters {
@@ -94,12 +95,12 @@ impl Encounters {
     /// Describes a call that has changed no key, and what the program did next.
     fn after_failure(&self, call: &Call, what: &str) -> (String, Harm) {
         if let Some(retry) = self.followers(call).find(|it| it.request == call.request) {
-            return (format!("{what}{}", describe_retry(retry)), Harm::Slight);
+            return (format!("{what}{}", describe_retry(retry, self.served.zero)), Harm::Slight);
         }
         let keys = key_ranges(&call.request);
         let is_alike = |it: &&Call| it.request.name() == call.request.name() && key_ranges(&it.request) == keys;
         match self.followers(call).find(is_alike) {
-            Some(it) => (format!("{what}; a similar call was answered at {}", seconds(it.at)), Harm::Slight),
+            Some(it) => (format!("{what}; a similar call was answered at {}", self.time(it.at)), Harm::Slight),
             None => (format!("{what}; no similar call was answered later"), Harm::Unlikely),
         }
     }
@@ -121,7 +122,7 @@ impl Encounters {
         if let Some(retry) = retry
             && let Some(earlier) = answered_at(retry).filter(|it| *it < revision)
         {
-            let retry = describe_retry(retry);
+            let retry = describe_retry(retry, self.served.zero);
             let text = format!("was delayed, and {loss}{retry}; then the first one committed, at revision {revision}");
             let undone = undone(earlier, revision);
             return undone.map_or((text.clone(), Harm::Possible), |it| (text + &it, Harm::Suspect));
@@ -130,18 +131,18 @@ impl Encounters {
         if let Some(retry) = retry
             && let Some(again) = retry.written()
         {
-            let at = seconds(retry.at);
+            let at = self.time(retry.at);
             text += &format!("; the same request at {at} took effect a second time, at revision {again}");
             let undone = undone(revision, again);
             return undone.map_or((text.clone(), Harm::Possible), |it| (text + &it, Harm::Suspect));
         }
-        text += &retry.map(describe_retry).unwrap_or_default();
+        text += &retry.map(|retry| describe_retry(retry, self.served.zero)).unwrap_or_default();
         let later = Vec::from_iter(self.followers(call).filter(|it| answered_at(it) >= Some(revision)).filter(touches));
         let write = |it: &&Call| Some((it.at, self.served.changes(it.written()?).find(|kv| kv.key == own.key)?));
         match (later.iter().find_map(write), later.first()) {
-            (Some((at, kv)), _) => text += &format!("; a call at {} then {}", seconds(at), change(kv)),
+            (Some((at, kv)), _) => text += &format!("; a call at {} then {}", self.time(at), change(kv)),
             _ if retry.is_some() => {}
-            (None, Some(read)) => text += &format!("; the key was read at {}", seconds(read.at)),
+            (None, Some(read)) => text += &format!("; the key was read at {}", self.time(read.at)),
             (None, None) => return (text + "; no later call has read or written the key", Harm::Lasting),
         }
         (text, Harm::Possible)

@@ -12,7 +12,7 @@ use super::story::{Effect, Harm};
 use super::{Call, Coverage, Encounters};
 use crate::check::leases::{Expired, Place, without_id};
 use crate::check::mistakes::REACT_WITHIN;
-use crate::check::names::{self, quoted, seconds};
+use crate::check::names::{self, quoted};
 use crate::check::served::Watch;
 use crate::host::world::SECOND;
 use crate::operations::{conditions, executed_ranges, key_ranges, kvs, operations, would_return};
@@ -155,7 +155,7 @@ impl Encounters {
             return None;
         }
         let early = if early_s > 0 { format!(" {early_s} s early,") } else { String::new() };
-        let mut text = format!("{} expired{early} at {}{}", names::lease(expired), seconds(at), self.cause(&causes));
+        let mut text = format!("{} expired{early} at {}{}", names::lease(expired), self.time(at), self.cause(&causes));
         let mut sort = "expired leases";
         let mut harm = Harm::Slight;
         match expired.places.first() {
@@ -195,7 +195,7 @@ impl Encounters {
             let successor = match (&place.before, created) {
                 (Some(next), _) => format!(", which passed to {}", quoted(next)),
                 (None, Some((at, kv))) => {
-                    format!(", which was acquired again at {} (it {})", seconds(at), names::change_of(kv, &place.key))
+                    format!(", which was acquired again at {} (it {})", self.time(at), names::change_of(kv, &place.key))
                 }
                 (None, None) => String::new(),
             };
@@ -209,7 +209,7 @@ impl Encounters {
         if let Some(watch) = watch.filter(|it| it.ended.is_none_or(|(end, _)| end > expired.at)) {
             match changes.find(|(_, kv)| kv.key == ahead && kv.version == 0 && kv.mod_revision < watch.next) {
                 Some((at, _)) => {
-                    text += &format!("; it kept waiting without a key, and its turn came at {}", seconds(at))
+                    text += &format!("; it kept waiting without a key, and its turn came at {}", self.time(at))
                 }
                 None if watch.ended.map_or(self.now, |(at, _)| at) < expired.at + REACT_WITHIN => {}
                 None => text += "; it kept waiting without a key",
@@ -245,7 +245,7 @@ impl Encounters {
             None if self.is_seen_by_owner(expired) => "; a watch showed the expiry to its client".into(),
             None => "; no reply showed the expiry to its client".into(),
             Some(call) if is_refused_keepalive(call, expired.id) => {
-                format!("; a keepalive reported the expiry at {}", seconds(reported_at))
+                format!("; a keepalive reported the expiry at {}", self.time(reported_at))
             }
             Some(call) => format!("; {} showed the expiry", names::call(call, &self.served)),
         };
@@ -253,10 +253,10 @@ impl Encounters {
         if let Some((first, last)) = refused.next().zip(refused.next_back())
             && ended_at(first) + REACT_WITHIN <= last.at
         {
-            text += &format!(", but its client kept renewing it until {}", seconds(last.at));
+            text += &format!(", but its client kept renewing it until {}", self.time(last.at));
             harm = Harm::Lasting;
         }
-        text.extend(grant.map(|grant| format!("; a new lease was granted at {}", seconds(grant.at))));
+        text.extend(grant.map(|grant| format!("; a new lease was granted at {}", self.time(grant.at))));
         (text, harm)
     }
 }

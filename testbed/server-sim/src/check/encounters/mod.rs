@@ -22,6 +22,7 @@ use detcd_sim::history::{ClientId, HistoryEvent, Nanos, WatcherId};
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::FaultKind;
 use detcd_sim::sorted::SortedMap;
+use detcd_sim::zero::Zero;
 
 use self::causes::{Causes, Reach};
 pub(crate) use self::coverage::Coverage;
@@ -30,7 +31,6 @@ use self::story::{Effect, Harm};
 use self::symptoms::DELAY_MIN;
 pub(crate) use self::symptoms::{Symptom, Tally};
 use super::leases::Leases;
-use super::names::seconds;
 use super::served::{Call, NEIGHBOURS_MAX, Served};
 use crate::event::{Encounter, Mishap, MishapKind, WatchEnd};
 use crate::host::tap::FaultKey;
@@ -118,6 +118,17 @@ impl Account {
 
 /// Recording.
 impl Encounters {
+    pub(super) fn new(zero: Zero) -> Encounters {
+        let mut encounters = Encounters::default();
+        encounters.served.zero = zero;
+        encounters
+    }
+
+    /// Formats a time of the run.
+    fn time(&self, at: Nanos) -> String {
+        self.served.zero.time(at)
+    }
+
     pub(super) fn observe(&mut self, now: Nanos, event: &HistoryEvent) {
         self.served.observe(now, event);
         match event {
@@ -271,7 +282,8 @@ impl Encounters {
                 MishapKind::Stalled => "stalled",
                 MishapKind::Broken => "broke",
             };
-            let text = format!("a connection to {} {what} at {}{}", mishap.machine, seconds(*at), self.cause(&causes));
+            let text =
+                format!("a connection to {} {what} at {}{}", mishap.machine, self.time(*at), self.cause(&causes));
             let fault = Some(self.episode(&causes)?);
             Some(Effect { at: *at, text, sort: "failed connections", harm: Harm::Slight, fault })
         };
@@ -285,8 +297,8 @@ impl Encounters {
                 FaultKind::ProgramCrash => ("killed", "started again"),
                 _ => ("paused", "continued"),
             };
-            let mut text = format!("the command was {what} at {}{}", seconds(fault.from), self.cause(&[*index]));
-            text.extend(fault.to.map(|to| format!(", and {sequel} at {}", seconds(to))));
+            let mut text = format!("the command was {what} at {}{}", self.time(fault.from), self.cause(&[*index]));
+            text.extend(fault.to.map(|to| format!(", and {sequel} at {}", self.time(to))));
             Effect { at: fault.from, text, sort: "halts", harm: Harm::Possible, fault: Some(fault.episode) }
         };
         self.halts

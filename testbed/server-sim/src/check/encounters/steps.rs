@@ -77,7 +77,7 @@ impl Encounters {
                 }
                 _ => return None,
             };
-            is_in_time(at).then(|| (at, format!("{} {what} at {}", names::watch(watch), names::seconds(at))))
+            is_in_time(at).then(|| (at, format!("{} {what} at {}", names::watch(watch), self.time(at))))
         });
         self.served.calls.values().find_map(effect_on_call).into_iter().chain(on_watches).min()
     }

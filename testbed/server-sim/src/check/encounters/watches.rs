@@ -28,22 +28,22 @@ impl Encounters {
         self.lags(watch).into_iter().map(|(from, to, causes)| {
             let name = names::watch(watch);
             let cause = self.cause(&causes);
-            let text = format!("{name} waited {} for a change of {}{cause}", seconds(to - from), seconds(from));
+            let text = format!("{name} waited {} for a change of {}{cause}", seconds(to - from), self.time(from));
             Effect { at: from, text, sort: "delayed watches", harm: Harm::Slight, fault: self.episode(&causes) }
         })
     }
 
     fn effect_of_hold(&self, hold: &Hold) -> Option<Effect> {
         let causes = [hold.index];
-        let mut text = format!("the watch of {} was held back from {}", names::keys(&hold.keys), seconds(hold.from));
-        text += &format!(" to {}{}", seconds(hold.to), self.cause(&causes));
+        let mut text = format!("the watch of {} was held back from {}", names::keys(&hold.keys), self.time(hold.from));
+        text += &format!(" to {}{}", self.time(hold.to), self.cause(&causes));
         let watch = hold.watcher.map(|id| &self.served.watches[&id]);
         let harm = match watch.map(|watch| self.served.skipped_since_list(watch).next()) {
             None => Harm::Unlikely,
             Some(None) if self.has_cut(hold.index) => return None,
             Some(None) => Harm::Slight,
             Some(Some((at, kv))) => {
-                text += &format!("; it had no start revision, and so missed the revision at {}", seconds(at));
+                text += &format!("; it had no start revision, and so missed the revision at {}", self.time(at));
                 text += &format!(", which {} after its keys had been read", names::change(kv));
                 Harm::Suspect
             }
@@ -82,7 +82,7 @@ impl Encounters {
             return None;
         }
         let end = if compacted.is_some() { "was cancelled, because its history was compacted," } else { "was cut" };
-        let mut text = format!("{} {end} at {}{}", names::watch(first), seconds(at), self.cause(&causes));
+        let mut text = format!("{} {end} at {}{}", names::watch(first), self.time(at), self.cause(&causes));
         match refusals {
             0 => {}
             1 => text += "; the next watch of its keys failed, because history was compacted",
@@ -101,11 +101,11 @@ impl Encounters {
         let in_time = reads.iter().take_while(|read| resumer.is_none_or(|it| read.at <= it.at + READ_WITHIN));
         let read = in_time.filter(|read| read.keys.contains(broken.keys.start())).last();
         let mut text = match resumer {
-            Some(it) if it.from == 0 => format!("; a new one began at {} without a start revision", seconds(it.at)),
-            Some(it) => format!("; a new one began at {} from revision {}", seconds(it.at), it.from),
+            Some(it) if it.from == 0 => format!("; a new one began at {} without a start revision", self.time(it.at)),
+            Some(it) => format!("; a new one began at {} from revision {}", self.time(it.at), it.from),
             None => "; no new watch of its keys began".into(),
         };
-        text.extend(read.map(|read| format!(" (its keys were read at {})", seconds(read.at))));
+        text.extend(read.map(|read| format!(" (its keys were read at {})", self.time(read.at))));
         let missed = || self.served.missed(broken, resumer.map_or(Revision::MAX, |it| it.first));
         let unread = missed().find(|(_, kv)| read.is_none_or(|read| read.revision < kv.mod_revision));
         // A read shows a deletion only by what it lacks.
@@ -114,7 +114,7 @@ impl Encounters {
             return (text, if resumer.is_some() || read.is_some() { Harm::Slight } else { Harm::Unlikely });
         };
         let change = if kv.version == 0 { "deletion" } else { "change" };
-        text += &format!(", so it got no event for the {change} of {} at {}", names::quoted(&kv.key), seconds(at));
+        text += &format!(", so it got no event for the {change} of {} at {}", names::quoted(&kv.key), self.time(at));
         text.extend(Some(missed().count() - 1).filter(|count| *count > 0).map(|count| format!(" and {count} more")));
         let harm = match unread {
             Some(_) => Harm::Lasting,

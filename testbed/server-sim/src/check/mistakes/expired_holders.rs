@@ -36,8 +36,8 @@ impl ExpiredHolders {
             format!(
                 "expired holder: {} was renewed at {}, although keepalives had reported its expiry since {}",
                 names::lease(expired),
-                names::seconds(call.at),
-                names::seconds(first)
+                served.zero.time(call.at),
+                served.zero.time(first)
             )
         })
     }

@@ -1,0 +1,84 @@
+//! Gives an incident its causes: the outages within it, and who suffered beside them.
+
+use super::cluster::Cause;
+use super::incident::{Incident, Kind, LENGTH_MIN, Operation};
+use super::outage::{self, Outage};
+use super::victims::Victims;
+use crate::history::{MS, Nanos};
+
+/// An incident names at most this many outages. Each lasts a tenth of it, or this long.
+const OUTAGES_MAX: usize = 2;
+const LONG_OUTAGE: Nanos = 1_000 * MS;
+/// The operations that an outage has held are served within this time after it.
+const BACKLOG: Nanos = 100 * MS;
+
+/// What is known about a run beside its operations.
+pub(super) struct Context<'a> {
+    /// What kept writes, and linearizable reads, from succeeding at each time.
+    pub periods: [&'a [(Nanos, Nanos, Cause)]; 2],
+    /// The names of the regions, by their indexes.
+    pub regions: &'a [String],
+}
+
+impl Context<'_> {
+    /// Fills in the causes of `incident`, and marks the `outages` that it names. Those are ordered by their lengths.
+    pub fn explain(&self, incident: &mut Incident, operations: &[Operation], outages: &mut [Outage]) {
+        let (from, to) = incident.interval();
+        let mut named: Vec<(Outage, &str)> = Vec::new();
+        for is_of_writes in [true, false] {
+            let own = outages.iter_mut().filter(|it| it.is_of_writes == is_of_writes && self.is_real(it, from, to));
+            for outage in own {
+                let is_same = |other: &Outage| other.overlap(outage.from, outage.to) * 2 > outage.length();
+                if let Some((other, noun)) = named.iter_mut().find(|(other, _)| is_same(other)) {
+                    outage.is_in_incident = true;
+                    if outage.length() * 2 > other.length() {
+                        *noun = "write or read";
+                    }
+                } else if named.len() < OUTAGES_MAX {
+                    outage.is_in_incident = true;
+                    named.push((outage.clone(), outage.noun()));
+                }
+            }
+        }
+        named.sort_by_key(|(outage, _)| outage.from);
+        incident.causes = named.iter().map(|(outage, noun)| outage.describe(noun)).collect();
+        // An outage holds the clients of all members, and so tells nothing about any of them.
+        let is_held = |it: &&Operation| {
+            let mut intervals = named.iter().map(|(outage, _)| outage.from..outage.to + BACKLOG);
+            intervals.any(|interval| interval.contains(&it.due) || interval.contains(&it.end))
+        };
+        let others = Vec::from_iter(operations.iter().filter(|it| !is_held(it)));
+        let suffered = others.iter().filter(|it| it.has_suffered()).count() as u64;
+        if named.is_empty() || suffered >= 3 && suffered * 10 >= incident.suffered() {
+            self.add_victims(incident, &Victims::of(others), !named.is_empty());
+        }
+    }
+
+    /// Tells an outage within the interval of an incident from a gap in which the clients happened to ask only the
+    /// members that could not serve.
+    fn is_real(&self, outage: &Outage, from: Nanos, to: Nanos) -> bool {
+        let overlap = outage.overlap(from, to);
+        let sums = outage::sums(self.periods[usize::from(!outage.is_of_writes)], outage.from, outage.to);
+        let total: Nanos = sums.iter().filter(|(cause, _)| cause.is_total()).map(|(_, ns)| ns).sum();
+        let is_long = outage.length() >= LENGTH_MIN && (overlap >= LONG_OUTAGE || overlap * 10 > to - from);
+        is_long && (total * 2 > outage.length() || overlap * 4 > (to - from) * 3)
+    }
+
+    fn add_victims(&self, incident: &mut Incident, victims: &Victims, has_outage: bool) {
+        incident.members = victims.members.iter().map(ToString::to_string).collect();
+        incident.regions = victims.regions.iter().map(|index| self.regions[*index].clone()).collect();
+        let mut text = victims.describe(&incident.regions);
+        if victims.obstacles.is_empty() {
+            let (from, to) = incident.interval();
+            let sums = outage::sums(self.periods[usize::from(victims.kinds == [Kind::Read])], from, to);
+            let worst = sums.into_iter().max_by_key(|(_, ns)| *ns).filter(|(_, ns)| ns * 4 > to - from);
+            match worst {
+                // The outage has said that already.
+                Some((cause, _)) if has_outage && cause.is_total() && victims.members.is_empty() => return,
+                Some((cause, _)) => text += &format!(": {cause}"),
+                None => {}
+            }
+        }
+        incident.causes.push(if has_outage { format!("otherwise {text}") } else { text });
+    }
+}

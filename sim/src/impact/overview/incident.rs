@@ -1,0 +1,198 @@
+//! Finds the incidents of a run: the intervals in which operations had errors, or were far slower than in its calm
+//! part. A gap between two successes is none, as long as each operation is served in its usual time.
+
+use serde::Serialize;
+
+use super::cluster::Obstacle;
+use super::{Bar, Overview};
+use crate::history::{MS, Nanos};
+use crate::machine::MachineId;
+use crate::sorted::SortedMap;
+
+/// An operation is slow if it takes this many times the 90th percentile of its calm peers, and the margin.
+const SLOW_FACTOR: u64 = 3;
+const SLOW_MARGIN: Nanos = 10 * MS;
+/// How long after a fault a run is not yet calm.
+const AFTERMATH: Nanos = 3_000 * MS;
+/// With fewer calm operations, the faster half of all operations takes their place.
+const CALM_MIN: usize = 20;
+/// This many operations are evidence: of trouble if they were slow, and of its end if they were not.
+const EVIDENCE_MIN: usize = 3;
+/// Without an error, a shorter interval is no incident. Nor is one in which less than this percentage were slow.
+pub(super) const LENGTH_MIN: Nanos = 100 * MS;
+const SLOW_PERCENT_MIN: u64 = 10;
+/// A single operation that takes this many times its limit is an incident, too.
+const LONE_FACTOR: u64 = 8;
+/// The longest lull within an incident, and the longest while one fault lasts.
+const LULL_MAX: Nanos = 1_000 * MS;
+const LULL_MAX_IN_FAULT: Nanos = 5_000 * MS;
+
+/// An interval in which operations had errors or were slow. The JSON field names are stable.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Incident {
+    /// When the first of those operations was due, from the start of the run.
+    pub start_ms: u64,
+    /// The time until operations were served as usual again.
+    pub duration_ms: u64,
+    /// The operations that were due in the interval.
+    pub operations: u64,
+    /// Those that failed, are indeterminate or were never sent.
+    pub errors: u64,
+    /// Those that succeeded, but were slow.
+    pub slow: u64,
+    /// The highest latency of those.
+    pub slowest_ms: u64,
+    /// The members whose clients suffered, if those of the others did not.
+    pub members: Vec<String>,
+    /// Likewise the regions.
+    pub regions: Vec<String>,
+    /// Who suffered and why, in sentences.
+    pub causes: Vec<String>,
+    /// The faults or the step that preceded it, the latest first.
+    pub after: Vec<String>,
+    /// The faults that began during it.
+    pub then: Vec<String>,
+}
+
+impl Incident {
+    /// Returns its start and its end.
+    pub fn interval(&self) -> (Nanos, Nanos) {
+        (self.start_ms * MS, (self.start_ms + self.duration_ms) * MS)
+    }
+
+    /// Returns the number of operations that had errors or were slow.
+    pub fn suffered(&self) -> u64 {
+        self.errors + self.slow
+    }
+}
+
+/// Operations of one kind have similar latencies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Write,
+    Read,
+    Other,
+}
+
+/// The attempt of an operation that took longest.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::impact) struct Attempt {
+    pub(super) machine: MachineId,
+    pub(super) waited: Nanos,
+    /// What was wrong with the member when the attempt began.
+    pub(super) obstacle: Option<Obstacle>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Operation {
+    pub due: Nanos,
+    pub end: Nanos,
+    pub kind: Kind,
+    pub is_error: bool,
+    /// The index of its client's region.
+    pub region: Option<usize>,
+    pub attempt: Option<Attempt>,
+    /// The latency above which it is slow.
+    pub limit: Nanos,
+}
+
+impl Operation {
+    fn latency(&self) -> Nanos {
+        self.end - self.due
+    }
+
+    pub fn has_suffered(&self) -> bool {
+        self.is_error || self.latency() > self.limit
+    }
+}
+
+/// Sets the limit of each operation, by the others of its kind and region. `operations` are ordered by `due`.
+pub(super) fn set_limits(operations: &mut [Operation], overview: &Overview) {
+    let mut disturbances = Vec::from_iter(overview.disturbances().map(|bar| (bar.from, bar.to + AFTERMATH)));
+    disturbances.sort_unstable();
+    let mut disturbances = disturbances.into_iter().peekable();
+    let mut latencies = SortedMap::<_, (Vec<Nanos>, Vec<Nanos>)>::new();
+    for operation in operations.iter().filter(|operation| !operation.is_error) {
+        while disturbances.next_if(|(_, to)| *to < operation.due).is_some() {}
+        let (calm, all) = latencies.entry((operation.kind, operation.region)).or_default();
+        all.push(operation.latency());
+        if disturbances.peek().is_none_or(|(from, _)| operation.end < *from) {
+            calm.push(operation.latency());
+        }
+    }
+    let limit = |(mut calm, mut all): (Vec<Nanos>, Vec<Nanos>)| {
+        if calm.len() < CALM_MIN {
+            all.sort_unstable();
+            calm = all[..all.len().div_ceil(2)].to_vec();
+        }
+        SLOW_FACTOR * crate::impact::Percentiles::of(calm).p90 + SLOW_MARGIN
+    };
+    let limits = SortedMap::from_iter(latencies.into_iter().map(|(group, latencies)| (group, limit(latencies))));
+    for operation in operations {
+        let of_kind = |kind| limits.get(&(kind, operation.region)).copied();
+        // The others are local reads, but also lease grants and compactions, which take as long as writes.
+        let of_writes = if operation.kind == Kind::Other { of_kind(Kind::Write) } else { None };
+        operation.limit = of_kind(operation.kind).max(of_writes).unwrap_or(Nanos::MAX);
+    }
+}
+
+/// Returns each incident with its operations, in order. Its causes are still to be filled in.
+pub(super) fn find<'a>(operations: &'a [Operation], overview: &Overview) -> Vec<(Incident, &'a [Operation])> {
+    let suffering = Vec::from_iter((0..operations.len()).filter(|index| operations[*index].has_suffered()));
+    // The trouble of an operation lasts until it ends, or until a later one is served as usual.
+    let end_of = |index: usize| {
+        let next = operations.get(index + 1).map_or(Nanos::MAX, |next| next.due);
+        operations[index].end.min(next)
+    };
+    let disturbances = Vec::from_iter(overview.disturbances());
+    let is_continued = |earlier: &usize, later: &usize| {
+        is_one_incident(end_of(*earlier), operations[*later].due, later - earlier - 1, &disturbances)
+    };
+    let mut incidents = Vec::new();
+    for indexes in suffering.chunk_by(is_continued) {
+        let last = indexes[indexes.len() - 1];
+        let own = &operations[indexes[0]..=last];
+        let incident = count(own, end_of(last));
+        if is_significant(&incident, own) {
+            incidents.push((incident, own));
+        }
+    }
+    incidents
+}
+
+/// Returns whether the trouble that begins at `to` continues the one that ended at `from`, with `served` operations
+/// between them.
+fn is_one_incident(from: Nanos, to: Nanos, served: usize, disturbances: &[&Bar]) -> bool {
+    let lull = to.saturating_sub(from);
+    if lull < LENGTH_MIN {
+        return true;
+    }
+    if disturbances.iter().any(|bar| (from..=to).contains(&bar.from)) {
+        return false;
+    }
+    let is_in_fault = disturbances.iter().any(|bar| bar.from <= from && to <= bar.to);
+    lull <= LULL_MAX || is_in_fault && (lull <= LULL_MAX_IN_FAULT || served < EVIDENCE_MIN)
+}
+
+fn count(operations: &[Operation], end: Nanos) -> Incident {
+    let slow = operations.iter().filter(|operation| !operation.is_error && operation.has_suffered());
+    let start_ms = operations[0].due / MS;
+    Incident {
+        start_ms,
+        duration_ms: end.div_ceil(MS) - start_ms,
+        operations: operations.len() as u64,
+        errors: operations.iter().filter(|operation| operation.is_error).count() as u64,
+        slow: slow.clone().count() as u64,
+        slowest_ms: slow.map(|operation| operation.latency().div_ceil(MS)).max().unwrap_or(0),
+        ..Incident::default()
+    }
+}
+
+/// Tells an incident from the tail of the usual latencies.
+fn is_significant(incident: &Incident, operations: &[Operation]) -> bool {
+    let is_sustained = incident.slow >= EVIDENCE_MIN as u64
+        && incident.duration_ms * MS >= LENGTH_MIN
+        && incident.slow * 100 >= incident.operations * SLOW_PERCENT_MIN;
+    let has_stall = operations.iter().any(|operation| operation.latency() / LONE_FACTOR > operation.limit);
+    incident.errors > 0 || is_sustained || has_stall
+}
