@@ -37,7 +37,7 @@ pub fn explain(ExplainArgs { view, for_time, no_shrink }: &ExplainArgs) -> Resul
     let row = |row: &Row| {
         let line = row.line(&timeline);
         let (start, text) = line.split_at(line.len() - row.text.len());
-        wrapped(start, ROW_INDENT, text.split(' ')) + "\n"
+        wrapped(start, ROW_INDENT, text) + "\n"
     };
     if let Some(causes) = &evidence.causes {
         page += &format!("\n{}\n{}\n", causes.heading, terminal::list("   ", &causes.settings));
@@ -69,7 +69,7 @@ fn violation(timeline: &Timeline, Evidence { invariant, facts, .. }: &Evidence) 
     if timeline.is_truncated && !facts.is_empty() {
         lines.push(format!("The first {} events are omitted.", timeline.lines[0].event - 1));
     }
-    lines.iter().map(|line| wrapped("", 4, line.split(' ')) + "\n").collect()
+    lines.iter().map(|line| wrapped("", 4, line) + "\n").collect()
 }
 
 fn impact(timeline: &Timeline) -> String {

@@ -21,8 +21,8 @@ pub fn summary(overview: &Overview, excess: &str) -> String {
 pub fn incidents(overview: &Overview, headlines: &[Headline]) -> String {
     let mut text = overview.heading(headlines) + "\n";
     for Headline { title, lines, .. } in headlines {
-        text += &(wrapped("", 4, title.split(' ')) + "\n");
-        text.extend(lines.iter().map(|line| wrapped("  ", 4, line.split(' ')) + "\n"));
+        text += &(wrapped("", 4, title) + "\n");
+        text.extend(lines.iter().map(|line| wrapped("  ", 4, line) + "\n"));
     }
     text
 }
@@ -31,11 +31,18 @@ pub fn incidents(overview: &Overview, headlines: &[Headline]) -> String {
 pub fn list(label: &str, items: &[String]) -> String {
     let last = items.len().saturating_sub(1);
     let items = items.iter().enumerate().map(|(index, item)| format!("{item}{}", if index < last { "," } else { "" }));
-    wrapped(label, label.len(), items)
+    joined(label, label.len(), items)
 }
 
-/// Joins `words` after `start`, and continues with this indentation where a line would become too wide.
-pub fn wrapped(start: &str, indent: usize, words: impl Iterator<Item = impl AsRef<str>>) -> String {
+/// Formats `text` after `start`, and continues with this indentation where a line would become too wide. A number
+/// stays with its unit.
+pub fn wrapped(start: &str, indent: usize, text: &str) -> String {
+    let words = Vec::from_iter(text.split(' '));
+    let is_unit = |word: &str| matches!(word.trim_end_matches([')', ',', ':', ';']), "s" | "ms" | "µs" | "%");
+    joined(start, indent, words.chunk_by(|_, next| is_unit(next)).map(|words| words.join(" ")))
+}
+
+fn joined(start: &str, indent: usize, words: impl Iterator<Item = impl AsRef<str>>) -> String {
     let mut text = start.to_string();
     let mut column = start.chars().count();
     for (index, word) in words.enumerate() {

@@ -220,8 +220,10 @@ fn first_screen(RunOutcome { row, measured, .. }: &RunOutcome, record: &results:
     let verdict = if record.why_inconclusive().is_some() { "inconclusive" } else { row.verdict.word() };
     let changes = format!("{} leader change{}", row.leader_changes, if row.leader_changes == 1 { "" } else { "s" });
     let end = measured.impact.zero().time(row.sim_ms * MS);
-    let totals = format!("{changes} and {} events until {end}", row.events);
-    format!("\n{}{measured}\n\n{verdict}: {totals}", overview.unwrap_or_default())
+    let totals = format!("{changes} and {} events, at {end}", row.events);
+    let figures = measured.to_string();
+    let separator = if figures.contains("\n\n") { "\n\n" } else { "\n" };
+    format!("{}{figures}{separator}verdict:    {verdict}, after {totals}", overview.unwrap_or_default())
 }
 
 /// Stores the results of a campaign as they arrive, and prints failures, progress and the summary.

@@ -10,7 +10,7 @@ use detcd_core::proto::etcdserverpb::{TxnRequest, WatchResponse, request_op::Req
 use detcd_core::types::Revision;
 
 use super::outages::{Background, Fault};
-use super::overview::{Attempt, Collector, Outage, Sample};
+use super::overview::{Attempt, Collector, Kind, Outage, Sample};
 use super::recovery::Recoveries;
 use super::sampling::DueTimes;
 use super::tally::{Class, End, Tally};
@@ -96,8 +96,35 @@ struct Call {
     due: Due,
     sent_at: Nanos,
     class: Option<Class>,
+    /// Whether it is a serializable read or about a lease, and so has a usual latency although it has no class.
+    is_routine: bool,
     /// The lease, if the call is a keepalive.
     renews: Option<i64>,
+}
+
+impl Call {
+    fn new(due: Due, sent_at: Nanos, request: &Request) -> Call {
+        use Request::{LeaseGrant, LeaseKeepAlive, LeaseRevoke, LeaseTimeToLive, Range, Txn};
+        let is_routine = matches!(
+            request,
+            Range(_) | Txn(_) | LeaseGrant(_) | LeaseRevoke(_) | LeaseKeepAlive(_) | LeaseTimeToLive(_)
+        );
+        Call { due, sent_at, class: class_of(request), is_routine, renews: None }
+    }
+
+    /// Returns the call of a watch, or of an operation that was not sent.
+    fn without_request(due: Due, class: Option<Class>) -> Call {
+        Call { due, sent_at: due.at, class, is_routine: false, renews: None }
+    }
+
+    fn kind(&self) -> Kind {
+        match self.class {
+            Some(Class::Write) => Kind::Write,
+            Some(Class::Read) => Kind::Read,
+            None if self.is_routine => Kind::Other,
+            None => Kind::Maintenance,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -239,12 +266,17 @@ impl Meter {
                 OpKind::Watch { .. } => End::Failed,
                 // Its client took it up, but got no connection or no token for it.
                 _ if self.assigned.contains_key(&OpId(op.id)) => {
-                    self.add(op.into(), class_of_kind(op.kind), op.at, End::Failed, None);
+                    self.add(Call::without_request(op.into(), class_of_kind(op.kind)), op.at, End::Failed, None);
                     continue;
                 }
                 _ => End::Unsent,
             };
-            self.add(op.into(), class_of_kind(op.kind), self.last_end.max(load_end).max(op.at), end, None);
+            self.add(
+                Call::without_request(op.into(), class_of_kind(op.kind)),
+                self.last_end.max(load_end).max(op.at),
+                end,
+                None,
+            );
         }
         self.finish(now)
     }
@@ -256,7 +288,7 @@ impl Meter {
         let unplanned = Due { at, planned: None };
         match event {
             HistoryEvent::Invoke { op, request, .. } if PROBES.contains(&op.0) => {
-                self.open.insert(*op, Call { due: unplanned, sent_at: at, class: class_of(request), renews: None });
+                self.open.insert(*op, Call::new(unplanned, at, request));
             }
             // A probe is pinned to one member, which may lag although the cluster is available. So only its success
             // counts, as the end of an outage.
@@ -316,7 +348,7 @@ impl Meter {
     fn invoke(&mut self, due: Due, at: Nanos, request: &Request) -> Call {
         let due = Due { at: due.at.min(at), ..due };
         self.accounted.extend(due.planned.map(|(id, _)| id));
-        let mut call = Call { due, sent_at: at, class: class_of(request), renews: None };
+        let mut call = Call::new(due, at, request);
         match request {
             _ if let Some(class) = call.class => {
                 self.tallies.of(due).for_each(|tally| tally.outages(class).attempt(due.at, &self.background));
@@ -335,7 +367,7 @@ impl Meter {
     fn receive(&mut self, at: Nanos, watcher: WatcherId, response: &WatchResponse) {
         let Some(&due) = self.watchers.get(&watcher) else { return };
         if due.planned.is_some_and(|(id, _)| response.events.is_empty() && self.accounted.insert(id)) {
-            self.add(due, None, at, End::Ok { sent_at: due.at }, None);
+            self.add(Call::without_request(due, None), at, End::Ok { sent_at: due.at }, None);
         }
         let Some(started_at) = self.background.started_at else { return };
         if self.committed_at.is_empty() {
@@ -408,13 +440,13 @@ impl Meter {
         if call.due.planned.is_some() {
             self.last_end = at;
         }
-        self.add(call.due, call.class, at, end, attempt);
+        self.add(call, at, end, attempt);
     }
 
-    fn add(&mut self, due: Due, class: Option<Class>, at: Nanos, end: End, attempt: Option<Attempt>) {
+    fn add(&mut self, call @ Call { due, class, .. }: Call, at: Nanos, end: End, attempt: Option<Attempt>) {
         self.due_times.add(class, due.at);
         if let Some(collector) = &mut self.collector {
-            collector.operation(class, (due.at, at), end, self.tallies.region_of(due), attempt);
+            collector.operation(call.kind(), (due.at, at), end, self.tallies.region_of(due), attempt);
         }
         self.tallies.of(due).for_each(|tally| tally.add(class, due.at, at, end, &self.background));
     }

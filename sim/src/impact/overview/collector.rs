@@ -157,16 +157,25 @@ impl Collector {
     /// Adds an operation that was due at `due_at`, and has ended at `at`.
     pub fn operation(
         &mut self,
-        class: Option<Class>,
+        kind: Kind,
         (due_at, at): (Nanos, Nanos),
         end: End,
         region: Option<usize>,
         attempt: Option<Attempt>,
     ) {
-        let kind = class.map_or(Kind::Other, |class| [Kind::Write, Kind::Read][class as usize]);
+        let class = match kind {
+            Kind::Write => Some(Class::Write),
+            Kind::Read => Some(Class::Read),
+            Kind::Other | Kind::Maintenance => None,
+        };
         let is_error = !matches!(end, End::Ok { .. } | End::Rejected);
-        self.operations.push(Operation { due: due_at, end: at.max(due_at), kind, is_error, region, attempt, limit: 0 });
-        let group = usize::from(!matches!(class, Some(Class::Write)));
+        let at = at.max(due_at);
+        let sent = match end {
+            End::Ok { sent_at } => sent_at.max(due_at),
+            _ => attempt.map_or(at, |attempt| at.saturating_sub(attempt.waited)),
+        };
+        self.operations.push(Operation { due: due_at, sent, end: at, kind, is_error, region, attempt, limit: 0 });
+        let group = usize::from(kind != Kind::Write);
         self.bucket(due_at).offered[group] += 1;
         let us = (at.saturating_sub(due_at) / 1_000).max(1);
         if let Some(class) = class {

@@ -110,5 +110,5 @@ impl Overview {
 
 fn sequence(after: &[String], then: &[String]) -> Option<String> {
     let parts = [("after", after), ("then", then)].into_iter().filter(|(_, labels)| !labels.is_empty());
-    parts.map(|(word, labels)| format!("{word} {}", labels.join(" and "))).reduce(|one, next| format!("{one}, {next}"))
+    parts.map(|(word, labels)| format!("{word} {}", labels.join("; "))).reduce(|one, next| format!("{one}; {next}"))
 }

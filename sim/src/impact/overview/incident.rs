@@ -11,7 +11,7 @@ use crate::sorted::SortedMap;
 
 /// An operation is slow if it takes this many times the 90th percentile of its calm peers, and the margin.
 const SLOW_FACTOR: u64 = 3;
-const SLOW_MARGIN: Nanos = 10 * MS;
+const SLOW_MARGIN: Nanos = 50 * MS;
 /// How long after a fault a run is not yet calm.
 const AFTERMATH: Nanos = 3_000 * MS;
 /// With fewer calm operations, the faster half of all operations takes their place.
@@ -30,7 +30,7 @@ const LULL_MAX_IN_FAULT: Nanos = 5_000 * MS;
 /// An interval in which operations had errors or were slow. The JSON field names are stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Incident {
-    /// When the first of those operations was due, from the start of the run.
+    /// When the first of those operations was due or met a fault, from the start of the run.
     pub start_ms: u64,
     /// The time until operations were served as usual again.
     pub duration_ms: u64,
@@ -68,10 +68,13 @@ impl Incident {
 
 /// Operations of one kind have similar latencies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(in crate::impact) enum Kind {
     Write,
     Read,
+    /// A serializable read, or a request about a lease.
     Other,
+    /// A compaction, the creation of a watch or the like. It may take any time, and so can only have errors.
+    Maintenance,
 }
 
 /// The attempt of an operation that took longest.
@@ -86,6 +89,8 @@ pub(in crate::impact) struct Attempt {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Operation {
     pub due: Nanos,
+    /// When its client was free to send it.
+    pub sent: Nanos,
     pub end: Nanos,
     pub kind: Kind,
     pub is_error: bool,
@@ -130,9 +135,10 @@ pub(super) fn set_limits(operations: &mut [Operation], overview: &Overview) {
     let limits = SortedMap::from_iter(latencies.into_iter().map(|(group, latencies)| (group, limit(latencies))));
     for operation in operations {
         let of_kind = |kind| limits.get(&(kind, operation.region)).copied();
-        // The others are local reads, but also lease grants and compactions, which take as long as writes.
+        // Most of the others may be local reads, but a lease grant takes as long as a write.
         let of_writes = if operation.kind == Kind::Other { of_kind(Kind::Write) } else { None };
-        operation.limit = of_kind(operation.kind).max(of_writes).unwrap_or(Nanos::MAX);
+        let own = if operation.kind == Kind::Maintenance { None } else { of_kind(operation.kind) };
+        operation.limit = own.max(of_writes).unwrap_or(Nanos::MAX);
     }
 }
 
@@ -152,7 +158,7 @@ pub(super) fn find<'a>(operations: &'a [Operation], overview: &Overview) -> Vec<
     for indexes in suffering.chunk_by(is_continued) {
         let last = indexes[indexes.len() - 1];
         let own = &operations[indexes[0]..=last];
-        let incident = count(own, end_of(last));
+        let incident = count(own, start_of(&own[0], &disturbances), end_of(last));
         if is_significant(&incident, own) {
             incidents.push((incident, own));
         }
@@ -174,9 +180,15 @@ fn is_one_incident(from: Nanos, to: Nanos, served: usize, disturbances: &[&Bar])
     lull <= LULL_MAX || is_in_fault && (lull <= LULL_MAX_IN_FAULT || served < EVIDENCE_MIN)
 }
 
-fn count(operations: &[Operation], end: Nanos) -> Incident {
+/// Returns when an operation was due, or the start of the fault that caught it in flight.
+fn start_of(operation: &Operation, disturbances: &[&Bar]) -> Nanos {
+    let in_flight = operation.due..operation.end.min(operation.sent.saturating_add(operation.limit));
+    disturbances.iter().map(|bar| bar.from).filter(|from| in_flight.contains(from)).min().unwrap_or(operation.due)
+}
+
+fn count(operations: &[Operation], start: Nanos, end: Nanos) -> Incident {
     let slow = operations.iter().filter(|operation| !operation.is_error && operation.has_suffered());
-    let start_ms = operations[0].due / MS;
+    let start_ms = start.min(end) / MS;
     Incident {
         start_ms,
         duration_ms: end.div_ceil(MS) - start_ms,
@@ -188,11 +200,11 @@ fn count(operations: &[Operation], end: Nanos) -> Incident {
     }
 }
 
-/// Tells an incident from the tail of the usual latencies.
+/// Tells an incident from the tail of the usual latencies, and from the queue of a client that waits for maintenance.
 fn is_significant(incident: &Incident, operations: &[Operation]) -> bool {
-    let is_sustained = incident.slow >= EVIDENCE_MIN as u64
+    let exceeding = |factor: u64| operations.iter().filter(|it| (it.end - it.sent) / factor > it.limit).count();
+    let is_sustained = exceeding(1) >= EVIDENCE_MIN
         && incident.duration_ms * MS >= LENGTH_MIN
         && incident.slow * 100 >= incident.operations * SLOW_PERCENT_MIN;
-    let has_stall = operations.iter().any(|operation| operation.latency() / LONE_FACTOR > operation.limit);
-    incident.errors > 0 || is_sustained || has_stall
+    incident.errors > 0 || is_sustained || exceeding(LONE_FACTOR) > 0
 }

@@ -33,7 +33,7 @@ pub struct Outage {
     pub from: Nanos,
     /// When it ended.
     pub to: Nanos,
-    /// What its time went on, in order. Shares below 5 % are omitted.
+    /// What its time went on, in order. Shares below a seventh are omitted.
     pub causes: Vec<(String, Nanos)>,
     /// Whether an incident names it. Otherwise it is short, or a gap between the arrivals of operations.
     pub is_in_incident: bool,
@@ -92,7 +92,7 @@ pub(super) fn causes(periods: &[(Nanos, Nanos, Cause)], from: Nanos, to: Nanos) 
     let rest = to - from - sums.iter().map(|(_, ns)| ns).sum::<Nanos>();
     let named = sums.into_iter().map(|(cause, ns)| (cause.to_string(), ns));
     let all = named.chain([("clients waiting or retrying despite a leader".into(), rest)]);
-    all.filter(|(_, ns)| ns * 20 > to - from).collect()
+    all.filter(|(_, ns)| ns * 7 > to - from).collect()
 }
 
 /// Returns whether a step is no fault, but can begin an outage.
@@ -125,7 +125,7 @@ impl Overview {
     /// the faults that began before `to`.
     pub(super) fn faults_around(&self, from: Nanos, to: Nanos) -> (Vec<String>, Vec<String>) {
         // Trouble begins when the first operation is due that a fault then catches in flight.
-        let latest = to.min(from + 3 * self.usual_latency + 20 * MS);
+        let latest = to.min(from + 3 * self.usual_latency + 100 * MS);
         let is_recent = |bar: &&Bar| bar.from <= latest && bar.to + RECENT >= from;
         let faults = self.faults.iter().rev().filter(is_recent);
         let mut named = Vec::from_iter(faults.clone().filter(|fault| fault.to >= from));

@@ -76,10 +76,11 @@ impl Victims {
         let noun = |kind: &Kind| match kind {
             Kind::Write => "writes",
             Kind::Read => "linearizable reads",
-            Kind::Other => "other operations",
+            Kind::Other => "other requests",
+            Kind::Maintenance => "watches or maintenance requests",
         };
         let nouns = Vec::from_iter(self.kinds.iter().map(noun)).join(" and ");
-        let nouns = if nouns.is_empty() { "operations" } else { &nouns };
+        let nouns = if nouns.is_empty() || self.kinds.len() > 2 { "operations" } else { &nouns };
         let mut text = match self.percent {
             100 => format!("all {nouns}"),
             90.. => format!("nearly all {nouns}"),
