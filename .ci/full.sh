@@ -47,7 +47,10 @@ section_catalogue() {
         sim=target/release/detcd-run
     fi
     $sim list
-    $sim run --seeds 0..40 --out target/ci/failures
+    $sim run --seeds 0..20 --out target/ci/failures 2>&1 | tee target/ci/catalogue.log
+    # The manual uses these seeds.
+    if grep '^warning:' target/ci/catalogue.log; then return 1; fi
+    $sim run --seeds 20..40 --out target/ci/failures
     $sim run --seeds 0..5 --verify-determinism --out target/ci/failures
     heading "crash points"
     local node seed

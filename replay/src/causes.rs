@@ -148,7 +148,9 @@ fn fault(line: &TraceLine, later: &[TraceLine]) -> Option<String> {
         line.text.split([',', ';']).find(|part| part.starts_with(" strength") || part.starts_with(" latency"));
     text.extend(strength.map(|strength| format!(",{strength}")));
     let end = later.iter().rfind(|other| other.facts.fault == Some((number, kind, false)));
-    text.extend(end.map(|end| format!(" for {}", duration(end.at - line.at))));
+    if let Some(end) = end.filter(|end| end.at > line.at) {
+        text += &format!(" for {}", duration(end.at - line.at));
+    }
     Some(text)
 }
 

@@ -1,12 +1,15 @@
 //! `detcd-replay diff`: compares a failing run with the closest run that passes.
 
+use detcd_scenarios::catalogue;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::describe;
 use detcd_sim::plan::Plan;
 use detcd_sim::run::RunOptions;
+use detcd_sim::scenario::Step;
 
 use crate::args::{DiffArgs, Removal};
 use crate::origin::{Origin, Simulated};
+use crate::shrink::text_of;
 use crate::timeline::{Timeline, is_key_event, section};
 
 /// Maximum number of removals tried for each kind: faults, operations and messages.
@@ -32,14 +35,13 @@ pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
     let removals =
         args.without.map_or(vec![Removal::Fault, Removal::Operation, Removal::Message], |removal| vec![removal]);
     let mut all = removals.into_iter().flat_map(|removal| neighbours(run, &timeline, end, removal));
-    let Some((left_out, options)) = all.find(|(_, options)| run.ending(options).is_none()) else { return Ok(None) };
+    let Some((left_out, neighbour)) = all.find(|(_, other)| other.ending(&other.options).is_none()) else {
+        return Ok(None);
+    };
     let (failing, mut passing) = (&timeline.lines, Vec::new());
-    Origin::Simulated(Box::new(Simulated { options, ..(**run).clone() })).play(
-        failing[0].at..u64::MAX,
-        &mut |line| {
-            passing.extend((line.event >= failing[0].event).then(|| timeline.ids.line(line)));
-        },
-    )?;
+    Origin::Simulated(Box::new(neighbour)).play(failing[0].at..u64::MAX, &mut |line| {
+        passing.extend((line.event >= failing[0].event).then(|| timeline.ids.line(line)));
+    })?;
     let common = failing.iter().zip(&passing).take_while(|(one, other)| one.digest == other.digest).count();
     let mut page = format!("{}\nWithout {}, the run passes.", timeline.said, timeline.ids.shorten(&left_out));
     page.extend(failing[..common].last().map(|line| format!(" The first {} events are identical.", line.event)));
@@ -57,11 +59,18 @@ pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
 }
 
 /// Returns the variants of the run that each omit one event of the given kind, starting with the latest event.
-fn neighbours(run: &Simulated, timeline: &Timeline, end: u64, removal: Removal) -> Vec<(String, RunOptions)> {
-    let (plan, mut all) = (Plan::draw(&run.source.scenario, run.seed, &run.options), Vec::new());
+fn neighbours(run: &Simulated, timeline: &Timeline, end: u64, removal: Removal) -> Vec<(String, Simulated)> {
+    let scenario = &run.source.scenario;
+    let plan = Plan::draw(scenario, run.seed, &run.options);
+    let steps = match removal {
+        Removal::Fault => scenario.fault_steps(),
+        Removal::Operation => scenario.request_steps(),
+        Removal::Message => Vec::new(),
+    };
+    let mut all = Vec::from_iter(steps.into_iter().rev().filter_map(|index| without_step(run, index)).take(TRIED_MAX));
     let mut add = |name: String, change: &dyn Fn(&mut RunOptions)| {
         if all.len() < TRIED_MAX {
-            change(&mut all.push_mut((name, run.options.clone())).1);
+            change(&mut all.push_mut((name, run.clone())).1.options);
         }
     };
     match removal {
@@ -88,4 +97,18 @@ fn neighbours(run: &Simulated, timeline: &Timeline, end: u64, removal: Removal) 
         }
     }
     all
+}
+
+/// Returns the run without the step at `index`, unless another step needs it.
+fn without_step(run: &Simulated, index: usize) -> Option<(String, Simulated)> {
+    let mut scenario = run.source.scenario.clone();
+    // A pause keeps the times of the steps that follow.
+    let step = &mut scenario.steps[index];
+    let name = format!("the step `{}`", step.text());
+    let replaced = std::mem::replace(step, Step::doing("sleep 0s".into()));
+    step.at_us = replaced.at_us;
+    step.after_us = replaced.after_us;
+    scenario.steps.iter_mut().for_each(|step| step.line = None);
+    let source = catalogue::parse("", &text_of(&scenario)).ok()?;
+    Some((name, Simulated { source, ..run.clone() }))
 }

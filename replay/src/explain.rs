@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use detcd_scenarios::charts::terminal::{self, wrapped};
+use detcd_scenarios::charts::terminal;
 use detcd_scenarios::usage::UsageError;
+use detcd_scenarios::wrap::{self, wrapped};
 use detcd_sim::report::TraceLine;
 
 use crate::args::ExplainArgs;
@@ -40,7 +41,7 @@ pub fn explain(ExplainArgs { view, for_time, no_shrink }: &ExplainArgs) -> Resul
         wrapped(start, ROW_INDENT, text) + "\n"
     };
     if let Some(causes) = &evidence.causes {
-        page += &format!("\n{}\n{}\n", causes.heading, terminal::list("   ", &causes.settings));
+        page += &format!("\n{}\n{}\n", causes.heading, wrap::list("   ", &causes.settings));
         page.extend(causes.rows.iter().map(row));
     }
     page.extend(evidence.story.first().map(|_| format!("\n{}\n", evidence.story_heading())));

@@ -12,6 +12,7 @@ use detcd_scenarios::usage::UsageError;
 use detcd_sim::check::Finding;
 use detcd_sim::history::MS;
 use detcd_sim::impact::Impact;
+use detcd_sim::plan::Plan;
 use detcd_sim::report::TraceLine;
 use detcd_sim::run::{RunOptions, Turn};
 use detcd_sim::zero::Zero;
@@ -21,6 +22,9 @@ use crate::flight::Flight;
 use crate::history::{self, History};
 use crate::replay::{Recorded, Replayed, other_build};
 use crate::short_ids::ShortIds;
+
+/// How the scenario of a shrunk run begins.
+pub(crate) const SHRUNK_HEADING: &str = "# With seed ";
 
 /// Everything needed to repeat a simulated run.
 #[derive(Clone, Debug)]
@@ -134,12 +138,12 @@ impl Simulated {
 
     /// Returns the zero of its scenario's clock.
     pub fn zero(&self) -> Zero {
-        Zero::of(&self.source.scenario, self.seed)
+        Plan::zero_of(&self.source.scenario, self.seed)
     }
 
     /// Returns whether the shrinker has written its scenario.
     pub(crate) fn is_shrunk(&self) -> bool {
-        self.source.scenario.only.is_some() || self.source.toml.starts_with(crate::shrink::HEADING)
+        self.source.scenario.only.is_some() || self.source.toml.starts_with(SHRUNK_HEADING)
     }
 
     /// Simulates the run with `options` and returns its violation, or `None` if it passes.
@@ -265,7 +269,7 @@ pub(crate) fn zero_of(what: &Path) -> Result<Zero, UsageError> {
         _ if what.is_dir() => Ok(Zero::default()),
         _ if history::is_history(what) => history::zero_of(what),
         _ => match named_seed(what)? {
-            Some((scenario, seed)) => Ok(Zero::of(&catalogue::one(scenario)?.scenario, seed)),
+            Some((scenario, seed)) => Ok(Plan::zero_of(&catalogue::one(scenario)?.scenario, seed)),
             None => Recorded::read(what).map(|recorded| recorded.zero()),
         },
     }

@@ -8,6 +8,7 @@ use detcd_scenarios::catalogue::{self, Source};
 use detcd_scenarios::failure::{Build, Ending, Failure};
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::history::MS;
+use detcd_sim::plan::Plan;
 use detcd_sim::report::RunReport;
 use detcd_sim::run::RunOptions;
 use detcd_sim::zero::Zero;
@@ -60,7 +61,7 @@ impl Recorded {
     }
 
     pub(crate) fn zero(&self) -> Zero {
-        Zero::of(&self.source.scenario, self.failure.seed)
+        Plan::zero_of(&self.source.scenario, self.failure.seed)
     }
 
     /// Simulates the run again, and compares its digests and its verdict with those in the file.

@@ -1,5 +1,5 @@
-//! `detcd-replay run --branch-at TIME --reseed A..B`: reruns a simulation with different randomness after a given time, and
-//! counts the failures. This shows whether the failure was already inevitable at that time.
+//! `detcd-replay run --branch-at TIME --reseed A..B`: reruns a simulation with different randomness after a given
+//! time, and counts the failures. This shows whether the failure was already inevitable at that time.
 
 use std::ops::Range;
 use std::sync::mpsc::{self, RecvTimeoutError};

@@ -42,6 +42,8 @@ pub mod size;
 #[doc(hidden)]
 pub mod usage;
 #[doc(hidden)]
+pub mod wrap;
+#[doc(hidden)]
 pub mod zoo;
 
 #[doc(hidden)]

@@ -27,6 +27,7 @@ use crate::scenario::{
 };
 use crate::workload::users::Users;
 use crate::workload::{self, OpKind, PlannedOp, Workload, locks, standing};
+use crate::zero::Zero;
 #[doc(hidden)]
 pub use archive::ArchivePlan;
 pub use rollout::Rollout;
@@ -172,8 +173,13 @@ impl Plan {
     }
 
     /// Returns the zero of the scenario's clock.
-    pub fn zero(&self) -> crate::zero::Zero {
-        crate::zero::Zero(self.script.begins_at)
+    pub fn zero(&self) -> Zero {
+        Zero(self.script.begins_at)
+    }
+
+    /// Returns the zero of the run that `seed` draws.
+    pub fn zero_of(scenario: &Scenario, seed: u64) -> Zero {
+        Plan::draw(scenario, seed, &RunOptions::default()).zero()
     }
 
     /// Returns the knobs that differ from their defaults, each with the range of the initial members' values.

@@ -4,8 +4,7 @@
 use std::str::FromStr;
 
 use crate::history::{MS, Nanos};
-use crate::plan::Plan;
-use crate::scenario::{Scenario, parse_duration_us};
+use crate::scenario::parse_duration_us;
 
 /// The time of a run at which its scenario's clock shows 0. It is a whole number of milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,11 +17,6 @@ pub struct ScenarioTime {
 }
 
 impl Zero {
-    /// Returns the zero of a simulated run.
-    pub fn of(scenario: &Scenario, seed: u64) -> Zero {
-        Plan::draw(scenario, seed, &crate::RunOptions::default()).zero()
-    }
-
     /// Formats the millisecond in which a time of the run lies, such as `1.5s`, `-0.25s` or `20m`.
     pub fn time(self, at: Nanos) -> String {
         let (sign, ms) = signed(at / MS, self.0 / MS);

@@ -248,7 +248,7 @@ impl Flight {
             *next = following.map_err(|stop| {
                 let before = (at / 1_000_000)
                     .checked_sub(1)
-                    .map(|ms| format!("use --to-ms {ms} to see the earlier events, or "));
+                    .map(|ms| format!("use --until {ms}ms to see the earlier events, or "));
                 UsageError(format!(
                     "{}; {}move that file away to replay the rest",
                     refused(stop).0,

@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn the_requests_between_two_faults_become_one_fill_that_shrinks_with_the_thresholds() {
         let case = Case::of_steps(
-            "['put a 1 --size=100', 'get a', 'put b 2 --size=300', 'crash m1 for 1s', 'put c 1', 'compact 2', 'get a']\n\
+            "['put a 1 --size=100', 'get a', 'put b 2 --size=300', 'crash m1 for 1s', \
+             'put c 1', 'compact 2', 'get a']\n\
              knobs.checkpoint_entries = 40",
         );
         let filled = filled(&case).remove(0);

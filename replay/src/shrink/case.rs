@@ -104,7 +104,7 @@ impl Case {
         let drawn_faults = plan.faults.iter().filter(|fault| fault.start <= end).count();
         Size {
             faults: (drawn_faults + plan.script.faults.len() + self.crash.iter().len()) as u64,
-            operations: (ops().count() + plan.script.steps.len() - plan.script.faults.len()) as u64,
+            operations: (ops().count() + self.scenario.request_steps().len()) as u64,
             clients: ops().map(|op| op.client).collect::<BTreeSet<_>>().len() as u64,
             members: plan.founders as u64,
             knobs: knobs.count() as u64,

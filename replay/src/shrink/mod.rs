@@ -31,11 +31,8 @@ use self::search::{LONG_RUN_EVENTS, Search};
 pub use self::steps::simplifications;
 pub use self::transcribe::{spell_fault, spell_partition};
 use crate::args::ShrinkArgs;
-use crate::origin::Simulated;
+use crate::origin::{SHRUNK_HEADING, Simulated};
 use crate::replay::{Recorded, other_build};
-
-/// How the scenario of a shrunk run begins.
-pub(crate) const HEADING: &str = "# With seed ";
 
 /// On how many seeds the shrunk steps are tried; on how many if few of those fail; and for how long at most.
 const SEEDS: u64 = 20;
@@ -191,7 +188,7 @@ fn rerun(search: &Search, robustness: &str) -> Result<(Source, RunReport, Ending
         let ending = runner::ending_of(report).expect("only a run that fails is kept");
         let why = runner::describe_from(report.impact.zero(), &ending).replace(char::is_control, " ");
         let rate = format!("# {robustness}");
-        let whole = format!("{HEADING}{}: {why}\n{}\n{}\n{text}", best.seed, rate.trim_end(), legend(best));
+        let whole = format!("{SHRUNK_HEADING}{}: {why}\n{}\n{}\n{text}", best.seed, rate.trim_end(), legend(best));
         Ok((catalogue::parse("the shrunk scenario", &whole)?, report.clone(), ending))
     };
     let first = source_of(&search.report)?;
@@ -231,7 +228,7 @@ fn begin(Simulated { source, seed, options, .. }: &Simulated, time: Duration, jo
         best: Case::drawn(&source.scenario, *seed, options),
         report,
         earlier: Vec::new(),
-        has_shrunk_steps: source.toml.starts_with(HEADING),
+        has_shrunk_steps: source.toml.starts_with(SHRUNK_HEADING),
         runs: 0,
         runs_max: u64::MAX,
         extra_seeds: 0,

@@ -109,8 +109,8 @@ impl Search {
         taken
     }
 
-    /// Returns the `seeds` on which `case` fails as the best case does, until the time is up. It gives up early if there
-    /// will hardly be `least` of them.
+    /// Returns the `seeds` on which `case` fails as the best case does, until the time is up. It gives up early if
+    /// there will hardly be `least` of them.
     pub fn failing_seeds(&self, case: &Case, mut seeds: Range<u64>, least: u64) -> Vec<u64> {
         let count = seeds.end - seeds.start;
         let mut running = VecDeque::new();

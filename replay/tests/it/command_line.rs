@@ -8,6 +8,7 @@ use detcd_scenarios::campaign::{canary, runner};
 use detcd_scenarios::catalogue;
 use detcd_scenarios::failure::Failure;
 use detcd_scenarios::size::Shrunk;
+use detcd_sim::plan::Plan;
 
 /// A scenario that always fails: every message is lost, so no leader is ever elected.
 const HOPELESS: &str = "name = \"hopeless\"\nwhy = \"To fail.\"\nnodes = 3\n\n[network]\nloss_permille = 1_000\n
@@ -118,8 +119,9 @@ fn other_files_and_no_file_are_refused() {
     assert!(refused(&["run", path(&folder.path().join("absent"))]).contains("absent"));
     assert!(refused(&["run"]).contains("FILE"));
     assert!(refused(&["trace", "calm:seven"]).contains("a seed is a number"));
-    assert!(refused(&["trace", "calm:7", "--from-ms", "9", "--to-ms", "3"]).contains("--from-ms 9"));
+    assert!(refused(&["trace", "calm:7", "--from-ms", "9", "--to-ms", "3"]).contains("is empty"));
     assert!(refused(&["trace", "calm:7", "--from-ms", "-9"]).contains("'-9' for '--from-ms <MS>'"));
+    assert!(refused(&["trace", "calm:7", "--since", "9"]).contains("a time with a unit"));
     assert!(refused(&["trace", "calm:7", "--node", "0"]).contains("--node"));
     assert!(refused(&["trace", "calm:7", "--node", "99"]).contains("--node m99"));
 }
@@ -133,7 +135,7 @@ fn a_trace_of_the_planted_failure_ends_at_its_violation() {
     let output = detcd_replay(&["trace", &file]);
     let said = String::from_utf8(output.stderr).expect("text");
     let failure = Failure::read(Path::new(&file)).expect("it is whole");
-    assert_eq!(said.trim_end(), runner::describe(&failure.verdict));
+    assert_eq!(said.trim_end(), runner::describe_from(Plan::zero_of(&source.scenario, canary::SEED), &failure.verdict));
     let lines = String::from_utf8(output.stdout).expect("text").lines().count() as u64;
     assert_eq!(lines, failure.events, "one line an event, up to the violation");
 }
@@ -149,9 +151,9 @@ fn a_trace_shows_the_wanted_events_one_a_line() {
     };
     let all = lines(&[]);
     assert!(all.len() > 100, "{} lines", all.len());
-    assert!(all.iter().all(|line| line.contains(" ms  ")));
+    assert!(all.iter().all(|line| line.contains("s  ")));
     let window = lines(&["--from-ms", "500", "--to-ms", "900", "--node", "2"]);
-    assert!(!window.is_empty() && window.iter().all(|line| line.contains(" ms  m2  ")), "{window:?}");
+    assert!(!window.is_empty() && window.iter().all(|line| line.contains("s  m2  ")), "{window:?}");
     assert!(window.iter().all(|line| all.contains(line)));
 }
 
@@ -250,8 +252,8 @@ fn the_printed_replay_command_works_outside_a_checkout() {
         String::from_utf8(output.stdout).expect("text")
     };
     let summary = shell(&format!("detcd-replay shrink --for=1ms {}", runner::quoted(path(&failure_in(&work)))));
-    let command = summary.lines().find_map(|line| line.strip_prefix("  replay: ")).expect("it prints a command");
-    assert!(shell(command).starts_with("reproduced: "));
+    let command = summary.lines().find_map(|line| line.strip_prefix("  explain: ")).expect("it prints a command");
+    assert!(shell(command).starts_with("hopeless (seed 5): "));
     assert!(shell("detcd-replay state calm:1 --at-ms 100").starts_with("calm (seed 1) "), "the catalogue is built in");
 }
 

@@ -102,7 +102,7 @@ fn a_member_that_panics_leaves_all_that_the_tools_need() {
     expect(here, "run r", 0, "it panicked: a stream is opened once");
     expect(here, "explain r", 0, "no-panic violated");
     expect(here, "trace r --watcher 1", 0, r#"put "k1"="v19""#);
-    expect(here, "trace r --to-ms 100", 0, "up to 100 ms, no member panicked");
+    expect(here, "trace r --to-ms 100", 0, "up to 0.1s, no member panicked");
     expect(here, "state r --at-ms 4650", 0, r#"k1 = "v1" of revision 3"#);
     expect(here, "report r --html r.html", 0, "Recording");
     assert!(expect(here, "diff r", 0, "It does not fail without").ends_with("stream 1 opens\n"));
@@ -114,7 +114,7 @@ fn a_member_that_panics_leaves_all_that_the_tools_need() {
     expect(here, "explain .", 64, "the same incarnation of a member");
     expect(here, "run r/0000000001.stretch", 64, "pass its directory");
     record_as(Beginning { epoch_ns: 20_000_000_000, ..beginning(1) }, &here.join("r"), u64::MAX, inputs(1), |_| ());
-    expect(here, "explain r --to-ms 99999", 0, "up to 99999 ms; before that, no-panic violated");
+    expect(here, "explain r --to-ms 99999", 0, "up to 99.999s; before that, no-panic violated");
     expect(here, "run r --from 1 --weather 1", 64, "cannot be reseeded");
 }
 
@@ -175,9 +175,9 @@ fn a_torn_end_is_read_and_what_is_damaged_foreign_or_future_is_not() {
         expect(folder.path(), "run .", status, part);
     }
     let refusal = expect(folder.path(), "explain .", 64, "to see the earlier events");
-    let ms = refusal.split(' ').skip_while(|word| *word != "--to-ms").nth(1).expect("a time");
-    expect(folder.path(), &format!("explain . --to-ms {ms}"), 0, "Member state after the last event");
-    expect(folder.path(), &format!("trace . --op 1 --to-ms {ms}"), 0, "no member panicked");
+    let time = refusal.split(' ').skip_while(|word| *word != "--until").nth(1).expect("a time");
+    expect(folder.path(), &format!("explain . --until {time}"), 0, "Member state after the last event");
+    expect(folder.path(), &format!("trace . --op 1 --until {time}"), 0, "no member panicked");
 }
 
 fn last_keys(folder: &Path) -> String {

@@ -40,7 +40,8 @@ fn an_operation_is_followed_through_the_cluster_and_a_key_through_the_run() {
 
 #[test]
 fn the_story_has_the_leader_the_last_step_and_the_members() {
-    let (page, trace) = (said(&["explain", RUN], 0), said(&["trace", RUN], 0));
+    let page = said(&["explain", RUN, "--no-shrink"], 0);
+    let trace = said(&["trace", RUN], 0);
     for part in [
         "serializability violated",
         "is Leader in term",
@@ -56,6 +57,33 @@ fn the_story_has_the_leader_the_last_step_and_the_members() {
 }
 
 #[test]
+fn the_story_begins_with_all_that_shrinking_has_left() {
+    let page = said(&["explain", "ignored-fsync:1", "--for", "10m"], 0);
+    let (top, rest) = page.split_once("\nWhat is left after shrinking\n").expect("the causes");
+    assert!(!top.contains("FAULT") && !page.contains("pause"), "{page}");
+    let causes = rest.split("\n\n").next().expect("a section");
+    let places = ["1 member", "sync-ignored m1", "power-loss"].map(|part| causes.find(part));
+    assert!(places[0].is_some() && places.is_sorted() && causes.lines().count() < 8, "{page}");
+    assert!(page.lines().all(|line| line.chars().count() <= 100), "{page}");
+}
+
+#[test]
+fn a_printed_time_selects_its_event() {
+    let trace = said(&["trace", RUN], 0);
+    let all = events(&[]);
+    // One event is in the warm-up, and one after it.
+    for index in [50, all.len() - 2] {
+        let line = trace.lines().nth(index).expect("a line");
+        let time = line.split_whitespace().next().expect("a time");
+        assert_eq!(time.starts_with('-'), index == 50, "{line}");
+        assert!(said(&["trace", RUN, "--since", time, "--until", time], 0).contains(line), "{line}");
+        let ms = (all[index]["at_ns"].as_u64().expect("a time of the run") / 1_000_000).to_string();
+        assert_eq!(events(&["--since", time, "--until", time]), events(&["--from-ms", &ms, "--to-ms", &ms]));
+        assert_eq!(said(&["state", RUN, "--at", time], 0), said(&["state", RUN, "--at-ms", &ms], 0));
+    }
+}
+
+#[test]
 fn an_exceeded_bound_is_replayed_shrunk_to_its_fault_and_explained() {
     let text = "name = 'bound'\nwhy = ''\nnodes = 3\nphases.faults_ms = 6000\nexpect.write_outage_ms_max = 3000\n\
                 workload = { ops_per_second = 5, mix = { put = 1, others = 0 } }\n\
@@ -68,7 +96,7 @@ fn an_exceeded_bound_is_replayed_shrunk_to_its_fault_and_explained() {
     said(&["run", &file], 0);
     let shrunk: Value = serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON");
     let page = said(&["explain", shrunk["repro"].as_str().expect("a path")], 0);
-    for part in ["expect violated", "above its bound of 3000", "\nknobs:", "\npower-loss "] {
+    for part in ["expect violated", "above its bound", "of 3000", "after power-loss", "\nknobs:", "\npower-loss "] {
         assert!(page.contains(part) && !page.contains("\npause "), "{part} in {page}");
     }
 }
@@ -93,8 +121,10 @@ fn a_slow_failover_is_still_one_after_shrinking() {
 fn the_nearest_run_that_passes_lacks_one_thing() {
     let folder = tempfile::tempdir().expect("a folder");
     // The second needs twenty operations, and takes long to shrink.
-    let (name, difference) =
-        detcd_core::testing::sized(("ignored-fsync", "Without the fault"), ("must-fail", "Without operation"));
+    let (name, difference) = detcd_core::testing::sized(
+        ("ignored-fsync", "Without the step `power-loss"),
+        ("must-fail", "Without operation"),
+    );
     let source = detcd_scenarios::catalogue::one(name).expect("there is one");
     let file =
         detcd_scenarios::campaign::runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
@@ -105,9 +135,9 @@ fn the_nearest_run_that_passes_lacks_one_thing() {
 
 #[test]
 fn reseeded_runs_are_counted_and_each_can_be_inspected() {
-    assert!(
-        said(&["run", RUN, "--from", "500", "--weather", "0..4"], 1).starts_with("4 of 4 runs reseeded at 500 ms fail")
-    );
+    let counted = said(&["run", RUN, "--from", "500", "--weather", "0..4"], 1);
+    assert!(counted.starts_with("4 of 4 runs reseeded at -0.5s fail"), "{counted}");
+    assert_eq!(said(&["run", RUN, "--branch-at", "-0.5s", "--reseed", "0..4"], 1), counted);
     let is_same = |ms| events(&["--to-ms", ms]) == events(&["--to-ms", ms, "--from", "1500", "--weather", "7"]);
     assert!(is_same("1499") && !is_same("1700"));
     let state = said(&["state", RUN, "--at-ms", "1700"], 0);

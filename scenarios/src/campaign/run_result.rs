@@ -9,7 +9,7 @@ use detcd_sim::report::Costs;
 use detcd_sim::scenario::Span;
 use serde::{Deserialize, Serialize};
 
-use crate::charts::terminal;
+use crate::wrap;
 
 /// The result of one run: the first fields of its line in `run --json`. The field names and their order are stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,7 +77,7 @@ pub struct Measurements {
 /// Formats knobs under a label, aligned like an [`Impact`].
 pub fn describe_knobs(knobs: &BTreeMap<String, Span>) -> String {
     let knobs: Vec<String> = knobs.iter().map(|(name, span)| format!("{name} = {span}")).collect();
-    if knobs.is_empty() { "knobs:      defaults".into() } else { terminal::list("knobs:      ", &knobs) }
+    if knobs.is_empty() { "knobs:      defaults".into() } else { wrap::list("knobs:      ", &knobs) }
 }
 
 impl fmt::Display for Measurements {

@@ -10,6 +10,7 @@ use detcd_history::verdict::describe_violation_from;
 use detcd_sim::abstract_state::StateId;
 use detcd_sim::check::{CheckConfig, Checker, Finding, Violation, ViolationKind};
 use detcd_sim::machine::MachineId;
+use detcd_sim::plan::Plan;
 use detcd_sim::report::{self, RunReport, TraceLine};
 use detcd_sim::run::{self, RunOptions};
 use detcd_sim::zero::Zero;
@@ -93,8 +94,11 @@ pub fn run_seed_with(
 pub(crate) fn timed_out(source: &Source, seed: u64, at_ns: u64, began: Instant) -> RunOutcome {
     let detail = "the run does not end, and its simulated time stands still".to_string();
     let ending = Ending { kind: Verdict::Liveness, checker: TIMEOUT.into(), detail, at_ns };
-    let notice =
-        format!("{} (seed {seed}): {}", source.scenario.name, describe_from(Zero::of(&source.scenario, seed), &ending));
+    let notice = format!(
+        "{} (seed {seed}): {}",
+        source.scenario.name,
+        describe_from(Plan::zero_of(&source.scenario, seed), &ending)
+    );
     let row = RunResult {
         scenario: source.scenario.name.clone(),
         seed,

@@ -11,7 +11,6 @@ use detcd_sim::disk::{Image, images};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::RunReport;
 use detcd_sim::run::{CrashPoint, Moment, RunOptions};
-use detcd_sim::zero::Zero;
 use serde_json::json;
 
 use crate::campaign::aggregate::Aggregate;
@@ -100,7 +99,7 @@ pub fn check_machine(machine: MachineId, source: &Source) -> Result<(), UsageErr
 /// Simulates the run without an injected crash. It must pass, and must have crash points in the time window.
 fn run_baseline(source: &Source, args: &CrashPointsArgs) -> Result<RunReport, UsageError> {
     let ns = |ms: u64| ms.saturating_mul(1_000_000);
-    let zero = Zero::of(&source.scenario, args.seed);
+    let zero = detcd_sim::plan::Plan::zero_of(&source.scenario, args.seed);
     let from_ms = args.since.map_or(args.from_ms, |time| zero.run_ms(time));
     let to_ms = args.until.map(|time| zero.run_ms(time)).or(args.to_ms);
     let window = ns(from_ms)..to_ms.map_or(u64::MAX, ns);

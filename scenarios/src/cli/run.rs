@@ -217,7 +217,11 @@ fn opening_line(plan: &Plan, sources: &[Source]) -> String {
 /// Formats a single run: what its clients suffered, its figures, and its verdict.
 fn first_screen(RunOutcome { row, measured, .. }: &RunOutcome, record: &results::RunRecord) -> String {
     let overview = measured.impact.overview.as_ref().map(|overview| terminal::summary(overview, row.excess()));
-    let verdict = if record.why_inconclusive().is_some() { "inconclusive" } else { row.verdict.word() };
+    let verdict = match row.verdict.word() {
+        _ if record.why_inconclusive().is_some() => "inconclusive".into(),
+        word @ ("safety" | "liveness") => format!("{word} violation"),
+        word => word.into(),
+    };
     let changes = format!("{} leader change{}", row.leader_changes, if row.leader_changes == 1 { "" } else { "s" });
     let end = measured.impact.zero().time(row.sim_ms * MS);
     let totals = format!("{changes} and {} events, at {end}", row.events);

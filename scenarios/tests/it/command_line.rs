@@ -388,7 +388,7 @@ fn ctrl_c_ends_a_run_with_its_summary() {
     let runs = 1 + rows.count();
     let output = child.wait_with_output().expect("it ends");
     let summary = String::from_utf8_lossy(&output.stderr);
-    let total = summary.lines().find_map(|line| line.strip_prefix("total")?.split_whitespace().next()?.parse().ok());
+    let total = summary.lines().find_map(|line| line.strip_prefix("brief ")?.split_whitespace().next()?.parse().ok());
     assert_eq!((total, output.status.code()), (Some(runs), Some(130)), "{summary}");
 }
 

@@ -109,7 +109,7 @@ fn what_cannot_be_swept_is_refused() {
         line
     };
     assert!(refused(SMALL, &["--node", "4"]).contains("at most 3 machines"));
-    assert!(refused(SMALL, &["--from-ms", "9", "--to-ms", "9"]).contains("not before --to-ms"));
+    assert!(refused(SMALL, &["--from-ms", "9", "--to-ms", "9"]).contains("is empty"));
     assert!(refused(SMALL, &["--from-ms", "99999999"]).contains("does nothing in this window"));
     assert!(refused(SMALL, &["--max", "0"]).contains("from 1 to"));
     let hopeless = SMALL.replace("[knobs]", "[network]\nloss_permille = 1_000\n\n[knobs]");

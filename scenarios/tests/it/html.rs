@@ -1,4 +1,4 @@
-//! `--html`, and what a single run prints about its outages.
+//! `--html`, and what a single run prints about its incidents.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,48 +15,47 @@ fn folder() -> tempfile::TempDir {
     folder
 }
 
-fn sim(folder: &Path, line: &str, status: i32) -> String {
+pub fn sim(folder: &Path, line: &str, status: i32) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_detcd-sim")).args(line.split(' ')).current_dir(folder).output();
     let output = output.expect("it can be run");
     assert_eq!(output.status.code(), Some(status), "{line}: {output:?}");
     String::from_utf8(output.stdout).expect("text")
 }
 
-fn page(folder: &Path, line: &str, status: i32) -> String {
+pub fn page(folder: &Path, line: &str, status: i32) -> String {
     sim(folder, &format!("{line} --html page.html"), status);
     let page = std::fs::read_to_string(folder.join("page.html")).expect("it was written");
     assert!(!page.contains("<i>key"));
     page
 }
 
-fn between<'a>(text: &'a str, start: &str, end: &str) -> Vec<&'a str> {
+pub fn between<'a>(text: &'a str, start: &str, end: &str) -> Vec<&'a str> {
     text.split(start).skip(1).filter_map(|rest| rest.split(end).next()).collect()
 }
 
 #[test]
-fn a_single_run_explains_its_outage_in_the_times_of_its_file() {
+fn a_single_run_explains_its_incident_in_the_times_of_its_file() {
     let said = sim(folder().path(), "run mine.toml --seed 1", 0);
-    for part in ["No write for ", " from 1.", "after crash m", "no leader for ", "  1s      3000", "add --html FILE"] {
+    for part in ["\nAt 1.", "after crash m", ": no leader\n", "which was down", "  1s  ", "add --html FILE"] {
         assert!(said.contains(part), "{part} in {said}");
     }
     let options = RunOptions { has_overview: true, ..RunOptions::default() };
     let report = detcd_sim::run(&Scenario::parse("", FAILOVER).expect("valid"), 1, &options);
     let chart = terminal::chart(&report.impact.overview.expect("it was requested"));
-    let mut leaders = Vec::from_iter(between(&chart, "\nleader   ", "\n")[0].chars());
+    let mut leaders = Vec::from_iter(between(&chart, "\nleader      ", "\n")[0].chars());
     leaders.dedup();
     assert!(matches!(leaders[..], ['-', first, '-', second] if first != second), "{chart}");
 }
 
 #[test]
 fn an_outage_names_the_step_that_raised_its_alarm_and_the_member_that_clients_wait_for() {
-    for (incident, part) in [
-        ("quota-exceeded", "after fill 1000 keys"),
-        ("quota-raised", "meanwhile also a NOSPACE alarm"),
-        ("unstarted-member", "clients waiting for m2 to finish joining"),
-    ] {
+    for (incident, part) in [("quota-exceeded", "after fill 1000 keys"), ("quota-raised", "NOSPACE alarm")] {
         let said = sim(folder().path(), &format!("run {incident} --seed 1"), 0);
         assert!(said.contains(part), "{part} in {said}");
     }
+    // So short a wait is no incident, but it is explained if it exceeds a bound.
+    let said = sim(folder().path(), "run unstarted-member --seed 1 --set expect.write_outage_max=50ms", 2);
+    assert!(said.contains("for m2 to finish joining"), "{said}");
 }
 
 #[test]
@@ -67,9 +66,9 @@ fn the_variants_of_a_sweep_share_their_axes_and_the_command_repeats_the_worst_ru
     let ends = between(&html, "data-end='", "'");
     assert!(ends.len() == 2 && ends[0] == ends[1] && html.contains("3 of 3 × 4000"), "{ends:?}");
     let command = between(&html, "<code>detcd-sim ", " --html")[0];
-    let outage_ms = between(&html, "longest write outage ", " ms")[0];
+    let incident = between(&html, "At 1.", " suffered")[0];
     let report = page(folder.path(), command, 0);
-    assert!(report.contains(&format!("\"write_outage_ms\":{outage_ms},")), "{command}");
+    assert!(report.contains(incident), "{command}: {incident}");
     assert!(folder.path().join(between(&report, "\"detcd-replay report ", ":")[0]).is_file());
 }
 

@@ -31,7 +31,7 @@ fn an_outage_is_in_the_json_the_table_and_a_merge_with_released_results() {
 
     let page = text(&run("run x.toml --seed 1").stdout);
     assert!(page.contains(&format!("election_timeout_ms = {timeout_ms}")), "{page}");
-    for start in ["writes:", "power-loss", "total"] {
+    for start in ["writes:", "power-loss"] {
         assert!(page.lines().any(|line| line.starts_with(start) && line.contains(&format!(" {outage_ms} "))), "{page}");
     }
 

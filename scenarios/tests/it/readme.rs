@@ -24,3 +24,17 @@ fn the_sample_output_is_what_the_command_prints() {
     let printed = String::from_utf8(output.stdout).expect("text");
     assert_eq!(deterministic_words(shown), deterministic_words(&printed), "put this into README.md:\n{printed}");
 }
+
+/// `.ci/run catalogue` checks all scenarios.
+#[test]
+fn the_first_commands_of_the_manual_warn_of_nothing() {
+    let directory = tempfile::tempdir().expect("a directory");
+    for name in ["crash-storm", "three-regions", "ignored-fsync"] {
+        let output = detcd_sim(directory.path(), &["run", name, "--seed", "1"]);
+        assert_eq!(String::from_utf8_lossy(&output.stderr), "", "{name}");
+        // A terminal also gets a chart of up to eleven lines.
+        let screen = String::from_utf8(output.stdout).expect("text");
+        let fits = screen.lines().count() < 30 && screen.lines().all(|line| line.chars().count() <= 100);
+        assert!(fits || name != "crash-storm", "{screen}");
+    }
+}

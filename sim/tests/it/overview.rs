@@ -1,4 +1,4 @@
-//! The overview of a run: its buckets add up to the figures, and each incident has the cause that its scenario gives it.
+//! The overview of a run: its buckets add up to the figures, and each incident has the cause that its scenario sets.
 
 use detcd_sim::history::MS;
 use detcd_sim::impact::overview::{Overview, Series, State};
@@ -27,7 +27,7 @@ fn most_of_an_outage_goes_to_what_its_fault_does() {
         ("'isolate m1 for 4s'", "isolate m1 (leader) from m2, m3", "leader m1 cut off"),
         ("'pause m1 for 4s'", "pause m1 (leader)", "leader m1 paused"),
         ("'crash m2 for 6s', 'pause m3 for 6s'", "crash m2", "no quorum (m2, m3 not running)"),
-        ("'isolate m2 for 6s', 'isolate m3 for 6s'", "isolate m2 from m1, m3", "no member connected to a quorum"),
+        ("'isolate m2 for 6s', 'isolate m3 for 6s'", "isolate m2 from m1", "no member connected to a quorum"),
         ("'crash m3 for 2s', 'sync-stall m2 for 800ms'", "sync-stall m2", "waiting for m2's fsync"),
         ("'client-cut all for 3s'", "client-cut m", "clients cut off"),
         ("'fill 200 keys of 10KB', 'sleep 3s'", "fill 200 keys of 10KB (line 3)", "NOSPACE"),
@@ -93,7 +93,8 @@ fn overview_of(text: &str, seed: u64) -> Overview {
 const REGIONS: &str = "regions = { west = ['m1'], east = ['m2'], eu = ['m3'] }\n\
     links = [{ from = 'west', to = 'east', latency = '35ms' }, { from = 'east', to = 'eu', latency = '40ms' }, \
     { from = 'west', to = 'eu', latency = '65ms' }]\nphases.warmup = '4s'\n\
-    workload = { preset = 'kubernetes', ops_per_second = 30, regions = ['west', 'east', 'eu'], cut_with_region = true }";
+    workload = { preset = 'kubernetes', ops_per_second = 30, regions = ['west', 'east', 'eu'], \
+    cut_with_region = true }";
 
 #[test]
 fn neither_distance_nor_a_low_arrival_rate_is_an_incident() {
@@ -133,6 +134,8 @@ fn a_region_that_is_cut_off_is_named() {
         overview_of(&format!("steps = ['move-leader m1', 'sleep 5s', 'isolate m3 for 6s', 'sleep 9s']\n{REGIONS}"), 1);
     let incident = overview.incidents.iter().max_by_key(|it| it.suffered()).expect("there is one");
     assert!(incident.regions == ["eu"] && incident.duration_ms > 5_000, "{incident:?}");
+    // The clients of the other regions also use its member.
+    assert!(incident.members == ["m3"] && incident.causes.len() == 2, "{incident:?}");
 }
 
 #[test]

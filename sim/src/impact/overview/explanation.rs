@@ -50,7 +50,9 @@ impl Context<'_> {
         let others = Vec::from_iter(operations.iter().filter(|it| !is_held(it)));
         let suffered = others.iter().filter(|it| it.has_suffered()).count() as u64;
         if named.is_empty() || suffered >= 3 && suffered * 10 >= incident.suffered() {
-            self.add_victims(incident, &Victims::of(others), !named.is_empty());
+            for victims in Victims::groups(others) {
+                self.add_victims(incident, &victims, !named.is_empty());
+            }
         }
     }
 
@@ -65,9 +67,10 @@ impl Context<'_> {
     }
 
     fn add_victims(&self, incident: &mut Incident, victims: &Victims, has_outage: bool) {
-        incident.members = victims.members.iter().map(ToString::to_string).collect();
-        incident.regions = victims.regions.iter().map(|index| self.regions[*index].clone()).collect();
-        let mut text = victims.describe(&incident.regions);
+        let regions = Vec::from_iter(victims.regions.iter().map(|index| self.regions[*index].clone()));
+        let mut text = victims.describe(&regions);
+        incident.members.extend(victims.members.iter().map(ToString::to_string));
+        incident.regions.extend(regions);
         if victims.obstacles.is_empty() {
             let (from, to) = incident.interval();
             let sums = outage::sums(self.periods[usize::from(victims.kinds == [Kind::Read])], from, to);

@@ -14,7 +14,7 @@ const SLOW_FACTOR: u64 = 3;
 const SLOW_MARGIN: Nanos = 50 * MS;
 /// How long after a fault a run is not yet calm.
 const AFTERMATH: Nanos = 3_000 * MS;
-/// With fewer calm operations, the faster half of all operations takes their place.
+/// With fewer calm operations, the faster half of all operations takes their place, unless it is slower than they are.
 const CALM_MIN: usize = 20;
 /// This many operations are evidence: of trouble if they were slow, and of its end if they were not.
 const EVIDENCE_MIN: usize = 3;
@@ -128,7 +128,10 @@ pub(super) fn set_limits(operations: &mut [Operation], overview: &Overview) {
     let limit = |(mut calm, mut all): (Vec<Nanos>, Vec<Nanos>)| {
         if calm.len() < CALM_MIN {
             all.sort_unstable();
-            calm = all[..all.len().div_ceil(2)].to_vec();
+            all.truncate(all.len().div_ceil(2));
+            if calm.len() < EVIDENCE_MIN || all.last() <= calm.iter().max() {
+                calm = all;
+            }
         }
         SLOW_FACTOR * crate::impact::Percentiles::of(calm).p90 + SLOW_MARGIN
     };

@@ -55,7 +55,25 @@ fn has_suffered_at_member(operation: &Operation) -> bool {
 }
 
 impl Victims {
-    pub fn of(mut operations: Vec<&Operation>) -> Victims {
+    /// Returns one group, or two if a region has suffered at all members, and the others only at some.
+    pub fn groups(operations: Vec<&Operation>) -> Vec<Victims> {
+        let whole = Victims::of(operations.clone());
+        if !whole.members.is_empty() || !whole.regions.is_empty() {
+            return vec![whole];
+        }
+        let last_region = operations.iter().filter_map(|operation| operation.region).max();
+        for region in last_region.into_iter().flat_map(|last| 0..=last) {
+            let (inside, outside) = operations.iter().partition(|operation| operation.region == Some(region));
+            let local = Victims { regions: vec![region], ..Victims::of(inside) };
+            let others = Victims::of(outside);
+            if local.percent > 50 && local.members.is_empty() && !others.members.is_empty() {
+                return vec![local, others];
+            }
+        }
+        vec![whole]
+    }
+
+    fn of(mut operations: Vec<&Operation>) -> Victims {
         let at_member = |it: &&Operation| Some((it.attempt?.machine, has_suffered_at_member(it)));
         let members = singled_out(operations.iter().filter_map(at_member));
         let regions = singled_out(operations.iter().filter_map(|it| Some((it.region?, it.has_suffered()))));

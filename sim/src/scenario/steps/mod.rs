@@ -131,6 +131,23 @@ impl Scenario {
         self.parsed_steps().filter_map(|(step, command)| Some((step, command.ok()?)))
     }
 
+    /// Returns the indexes of the steps that make requests.
+    #[doc(hidden)]
+    pub fn request_steps(&self) -> Vec<usize> {
+        self.steps_with(Command::is_request)
+    }
+
+    /// Returns the indexes of the steps that begin faults.
+    #[doc(hidden)]
+    pub fn fault_steps(&self) -> Vec<usize> {
+        self.steps_with(|command| matches!(command, Command::Fault(_)))
+    }
+
+    fn steps_with(&self, is_wanted: fn(&Command) -> bool) -> Vec<usize> {
+        let wanted = self.parsed_steps().enumerate().filter(|(_, (_, command))| command.as_ref().is_ok_and(is_wanted));
+        wanted.map(|(index, _)| index).collect()
+    }
+
     /// Returns the `fill` steps.
     #[doc(hidden)]
     pub fn fills(&self) -> Vec<Fill> {

@@ -165,7 +165,7 @@ impl<'a> Trial<'a> {
         let Trial { args, seed, .. } = self;
         let scenario = &*self.scenario()?;
         let mut lines = VecDeque::new();
-        let zero = Zero::of(scenario, seed);
+        let zero = Plan::zero_of(scenario, seed);
         let mut sink = |line: &TraceLine| {
             if !self.is_rerun {
                 narrate(line, zero, args.quiet);
