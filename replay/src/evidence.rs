@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::causes::Causes;
 use crate::contradiction::{self, Fact};
 use crate::story::{self, Part, Row};
-use crate::subjects::{Subject, named_in};
+use crate::subjects::Subject;
 use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
@@ -115,9 +115,9 @@ impl Evidence {
         if !timeline.excess().is_empty() {
             return Evidence { invariant, ..Evidence::default() };
         }
-        let mut named = named_in(&timeline.finding);
+        let named = story::named(timeline);
         let causes = if ending.checker.ends_with("drills") { None } else { Causes::of(timeline, &named) };
-        let rows = story::rows(timeline, &ending.checker, &mut named, causes.is_some());
+        let rows = story::rows(timeline, &ending.checker, &named, causes.is_some());
         let story = story::summary(rows.clone());
         let own = rows.iter().filter(|row| matches!(row.part, Part::Main | Part::Routine));
         let data_path = own.chain(story.iter().filter(|row| row.part == Part::Related)).map(|row| row.event).collect();

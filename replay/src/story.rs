@@ -11,7 +11,7 @@ use detcd_sim::report::TraceLine;
 
 use self::related::Related;
 use crate::flow::{Flow, Wanted};
-use crate::subjects::Subject;
+use crate::subjects::{Subject, named_in};
 use crate::timeline::{Timeline, changes_cluster};
 
 const ROWS_MAX: usize = 16;
@@ -133,21 +133,31 @@ fn context(line: &TraceLine) -> Option<String> {
         .then(|| line.text.split("; ").filter(counts).collect::<Vec<_>>().join("; "))
 }
 
-/// Returns a row for each event that bears on the violation. Adds the operations that it implies to `named`. If the
-/// run `has_causes`, its requests and faults have their rows there.
-pub(crate) fn rows(timeline: &Timeline, checker: &str, named: &mut BTreeSet<Subject>, has_causes: bool) -> Vec<Row> {
+/// Returns the number of events in the story. A divergence ends it before the end of the run.
+fn length(timeline: &Timeline) -> usize {
+    let is_earlier = timeline.ending.as_ref().is_some_and(|ending| timeline.found_at < ending.at_ns);
+    timeline.lines.partition_point(|line| !is_earlier || line.at <= timeline.found_at).max(1)
+}
+
+/// Returns what the finding names, or else the operations that it implies.
+pub(crate) fn named(timeline: &Timeline) -> BTreeSet<Subject> {
+    let mut named = named_in(&timeline.finding);
+    if named.is_empty() {
+        named.extend(implied_ops(timeline, length(timeline) - 1).into_iter().map(Subject::Op));
+    }
+    named
+}
+
+/// Returns a row for each event that bears on the violation. If the run `has_causes`, its requests and faults have
+/// their rows there.
+pub(crate) fn rows(timeline: &Timeline, checker: &str, named: &BTreeSet<Subject>, has_causes: bool) -> Vec<Row> {
     // A drill has a cluster of its own, which is not traced.
     if checker.ends_with("drills") {
         let text = "The drill ran on a separate cluster without faults. The events of this run are unrelated.".into();
         let event = timeline.lines.len() - 1;
         return vec![Row { event, members: Vec::new(), text, part: Part::Context, changes_cluster: false }];
     }
-    // A divergence ends the story before the end of the run.
-    let is_earlier = timeline.ending.as_ref().is_some_and(|ending| timeline.found_at < ending.at_ns);
-    let end = timeline.lines.partition_point(|line| !is_earlier || line.at <= timeline.found_at).max(1);
-    if named.is_empty() {
-        named.extend(implied_ops(timeline, end - 1).into_iter().map(Subject::Op));
-    }
+    let end = length(timeline);
     let wanted = wanted(&timeline.finding, named);
     let accused = accused(&timeline.finding);
     // File names are the same on all members, so follow files only on the members that the finding names.
@@ -271,14 +281,14 @@ mod tests {
             let member = timeline.lines.iter().find(|line| line.text.contains(steps[0])).and_then(|it| it.machine);
             let member = member.expect("the run has such a step");
             timeline.finding = finding.by(member);
-            let rows = rows(&timeline, checker, &mut BTreeSet::new(), false);
+            let rows = rows(&timeline, checker, &BTreeSet::new(), false);
             for step in steps {
                 let members = rows.iter().filter(|row| row.text.contains(step)).flat_map(|row| &row.members);
                 assert_eq!(BTreeSet::from_iter(members), [&member].into(), "{step}");
             }
         }
         timeline.finding = Finding::default();
-        let rows = rows(&timeline, "elections", &mut BTreeSet::new(), false);
+        let rows = rows(&timeline, "elections", &BTreeSet::new(), false);
         let votes = rows.iter().filter(|row| row.text.contains("with a vote for")).count();
         assert!((2..15).contains(&votes), "each vote is told once, and not at every fsync: {votes} rows");
     }

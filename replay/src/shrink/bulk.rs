@@ -72,6 +72,34 @@ fn with_fills(steps: &[Step], has_leases: bool, kept: usize, factor: u64, prefix
     [&replaced[..], tail].concat()
 }
 
+/// Returns the cases in which some adjacent writes and fills are one `fill` with as many revisions, the longest first.
+/// They keep the few writes that matter among many.
+pub(super) fn partly_filled(case: &Case) -> Vec<Case> {
+    let steps = &case.scenario.steps;
+    let fills = case.scenario.fills();
+    // The puts that stand for a step, and their bytes.
+    let size = |index: usize| match fills.iter().find(|fill| fill.index == index) {
+        Some(fill) => Some((fill.keys, fill.keys * fill.value_bytes)),
+        None => WRITES.contains(&verb(&steps[index])).then(|| (1, value_bytes(&steps[index]))),
+    };
+    let mut all = Vec::new();
+    let mut length = steps.len();
+    while length >= 2 {
+        for start in (0..=steps.len() - length).step_by(length.div_ceil(4)) {
+            let Some(sizes) = Option::<Vec<_>>::from_iter((start..start + length).map(size)) else { continue };
+            let keys: u64 = sizes.iter().map(|(keys, _)| keys).sum();
+            let bytes: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
+            all.push(case.with(|case| {
+                case.scenario.steps.drain(start + 1..start + length);
+                case.scenario.steps[start].action = Some(fill(keys, bytes.div_ceil(keys), "fill/"));
+                case.scenario.steps[start].via = None;
+            }));
+        }
+        length = length * 3 / 4;
+    }
+    all
+}
+
 /// Returns `case` with the keys and the value size of the fill at `index` changed, or of all fills.
 pub(super) fn resized(case: &Case, index: Option<usize>, resize: impl Fn(u64, u64) -> (u64, u64)) -> Case {
     let mut resized = case.clone();
@@ -106,6 +134,18 @@ mod tests {
     fn texts(case: &Case) -> Vec<String> {
         assert!(case.source().is_some(), "{}", case.text());
         case.scenario.steps.iter().map(Step::text).collect()
+    }
+
+    #[test]
+    fn a_part_of_the_writes_becomes_a_fill_with_as_many_revisions() {
+        let case = Case::of_steps("['put a 1', 'del a', 'fill 5 keys of 8', 'compact 2', 'put b 1']");
+        let all = Vec::from_iter(partly_filled(&case).iter().map(|case| texts(case).join(", ")));
+        let expected = [
+            "fill 7 keys of 8, compact 2, put b 1",
+            "fill 2 keys of 8, fill 5 keys of 8, compact 2, put b 1",
+            "put a 1, fill 6 keys of 8, compact 2, put b 1",
+        ];
+        assert_eq!(all, expected);
     }
 
     #[test]

@@ -71,6 +71,9 @@ impl Search {
         if !self.best.scenario.sequence().is_empty() {
             return self.shrink_sequence();
         }
+        if self.best.has_only && self.needs_workload() {
+            return self.shrink_under_load();
+        }
         if !self.best.scenario.steps.is_empty() {
             self.only_steps();
         }
@@ -104,6 +107,24 @@ impl Search {
         self.take_first(ends.map(|until_ms| best.with(|case| case.only.until_ms = until_ms)));
         if !is_time {
             self.fewer_operations(64);
+        }
+    }
+
+    /// Returns whether the violated invariant presumes the workload's rate. Without its requests, nothing would be
+    /// committed in a correct cluster, either.
+    pub(super) fn needs_workload(&self) -> bool {
+        self.report.verdict.violation().is_some_and(|violation| violation.checker == "progress")
+    }
+
+    /// Shrinks all but the operations.
+    fn shrink_under_load(&mut self) {
+        for extra_seeds in [0, 2] {
+            self.extra_seeds = extra_seeds;
+            self.cut_tail();
+            self.only_the_end();
+            self.fewer_faults(usize::MAX);
+            self.fewer_members();
+            self.fewer_features();
         }
     }
 

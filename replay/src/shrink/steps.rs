@@ -15,13 +15,15 @@ const TRANSCRIPTION_EFFORTS: [u64; 3] = [0, 8, 100];
 const STEPS_MAX: usize = 300;
 /// With more steps than this, fills are tried before the steps themselves.
 const BULK_STEPS_MIN: usize = 12;
+/// So few requests are easier to read than fills.
+const UNFILLED_STEPS_MAX: usize = 7;
 /// The words that separate the clauses of a transaction, or of a fault.
 const SEPARATORS: [&str; 6] = ["if", "and", "then", "else", "end", "for"];
 
 impl Search {
     /// Replaces the best case by one that has only steps, if one fails alike. Returns whether it has.
     pub fn turn_into_steps(&mut self) -> bool {
-        let timed = transcriptions(&self.best, self.report.sim_ms);
+        let timed = transcriptions(&self.best, self.report.sim_ms, self.needs_workload());
         let mut candidates = Vec::from_iter(timed.iter().map(in_sequence).chain(timed.iter().cloned()));
         let mut filled = Vec::new();
         // The first has the most readable steps, and the last has the seed's own knobs and values.
@@ -69,6 +71,9 @@ impl Search {
                 self.take_first(bulk::filled(&self.best));
                 self.fewer_steps();
                 self.take_first([in_sequence(&self.best), self.best.with_default_phases()]);
+                while self.best.scenario.steps.len() > UNFILLED_STEPS_MAX
+                    && self.take_first(bulk::partly_filled(&self.best)).is_some()
+                {}
                 self.fewer_members();
                 self.fewer_settings();
                 self.simpler_steps();

@@ -6,7 +6,7 @@ use detcd_core::Role;
 use detcd_scenarios::campaign::runner;
 use detcd_sim::facts::Io;
 use detcd_sim::faults::{Episode, Links};
-use detcd_sim::history::{HistoryEvent, MS, OpId, PROBES};
+use detcd_sim::history::{HistoryEvent, MS, OpId, PROBES, WatcherId};
 use detcd_sim::machine::MachineId;
 use detcd_sim::plan::Plan;
 use detcd_sim::scenario::{FaultKind, FaultTarget, Group, KnobSpec, Span, Speller, Step, Variant, spell_duration};
@@ -15,38 +15,54 @@ use toml::Table;
 
 use super::case::Case;
 
+/// Which requests become steps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Requests {
+    /// The scenario keeps its workload.
+    None,
+    Workload,
+    WorkloadAndProbes,
+}
+
 struct Transcript {
     plan: Plan,
     speller: Speller,
-    /// Whether the final probes become steps, too.
-    has_probes: bool,
+    requests: Requests,
     /// Whether members are named by their roles, which fits more seeds.
     has_roles: bool,
     leader: Option<MachineId>,
     steps: Vec<Step>,
-    /// The index of the step of each operation, and those of each active strike.
+    /// The index of the step of each operation and watcher, and those of each active strike.
     calls: BTreeMap<OpId, usize>,
+    watchers: BTreeMap<WatcherId, usize>,
     strikes: BTreeMap<usize, (FaultKind, Vec<usize>)>,
     joined: Vec<MachineId>,
 }
 
 /// Returns the ways to write the run of `case` as steps, the most readable first. Its violation is at `end_ms`.
-pub(super) fn transcriptions(case: &Case, end_ms: u64) -> Vec<Case> {
+pub(super) fn transcriptions(case: &Case, end_ms: u64, keeps_workload: bool) -> Vec<Case> {
     let mut plan = case.plan();
-    let mut all = with_plan(case, &plan, false);
+    if keeps_workload {
+        return with_plan(case, &plan, Requests::None);
+    }
+    let mut all = with_plan(case, &plan, Requests::Workload);
     // A violation after the faults may need a request that is still waiting then, or a probe.
     if end_ms * MS >= plan.heal_at {
         plan.heal_at = (end_ms + 1) * MS;
-        all.extend([false, true].into_iter().flat_map(|has_probes| with_plan(case, &plan, has_probes)));
+        all.extend(with_plan(case, &plan, Requests::Workload));
+        all.extend(with_plan(case, &plan, Requests::WorkloadAndProbes));
     }
     all
 }
 
-fn with_plan(case: &Case, plan: &Plan, has_probes: bool) -> Vec<Case> {
-    let base = without_draws(&case.scenario, plan);
+fn with_plan(case: &Case, plan: &Plan, requests: Requests) -> Vec<Case> {
+    let mut base = without_draws(&case.scenario, plan);
+    if requests == Requests::None {
+        base.workload.clone_from(&case.scenario.workload);
+    }
     let mut all = Vec::new();
     for (has_roles, is_exact) in [(true, false), (false, false), (false, true)] {
-        let Some(steps) = transcribe(case, plan, has_probes, has_roles, is_exact) else { continue };
+        let Some(steps) = transcribe(case, plan, requests, has_roles, is_exact) else { continue };
         let pinned = plan.nodes.machines().take(plan.founders).map(|machine| knobs_of(&base, plan, machine));
         // The seed of `[only]` draws the same values from the ranges as before.
         for (knobs, seed) in pinned.map(|knobs| (knobs, case.seed)).chain([(base.knobs.clone(), case.only.seed)]) {
@@ -87,15 +103,16 @@ fn knobs_of(scenario: &Scenario, plan: &Plan, machine: MachineId) -> Option<Knob
         .ok()
 }
 
-fn transcribe(case: &Case, plan: &Plan, has_probes: bool, has_roles: bool, is_exact: bool) -> Option<Vec<Step>> {
+fn transcribe(case: &Case, plan: &Plan, requests: Requests, has_roles: bool, is_exact: bool) -> Option<Vec<Step>> {
     let mut transcript = Transcript {
         plan: plan.clone(),
-        has_probes,
+        requests,
         speller: Speller::default(),
         has_roles,
         leader: None,
         steps: Vec::new(),
         calls: BTreeMap::new(),
+        watchers: BTreeMap::new(),
         strikes: BTreeMap::new(),
         joined: Vec::new(),
     };
@@ -133,16 +150,8 @@ impl Transcript {
         if facts.status.is_some_and(|status| status.role == Role::Leader) && facts.notes.iter().any(is_role_change) {
             self.leader = line.machine;
         }
-        for event in &facts.history {
-            match event {
-                HistoryEvent::Invoke { op, request, .. } if self.has_probes || !PROBES.contains(&op.0) => {
-                    let Some(action) = self.speller.request(request) else { continue };
-                    let index = self.push(*at, action, true);
-                    self.calls.insert(*op, index);
-                }
-                HistoryEvent::WatchOpen { request, .. } => _ = self.push(*at, Speller::watch(request), true),
-                _ => {}
-            }
+        if self.requests != Requests::None {
+            facts.history.iter().for_each(|event| self.add_request(*at, event));
         }
         for (io, machine) in facts.io.iter().filter_map(|io| Some((io, line.machine?))) {
             if let Io::Called(_, op) = io
@@ -164,6 +173,30 @@ impl Transcript {
             {
                 self.joined.push(machine);
                 self.push(*at, format!("start {machine}"), false);
+            }
+            _ => {}
+        }
+    }
+
+    fn add_request(&mut self, at: u64, event: &HistoryEvent) {
+        match event {
+            HistoryEvent::Invoke { op, request, .. }
+                if self.requests == Requests::WorkloadAndProbes || !PROBES.contains(&op.0) =>
+            {
+                if let Some(action) = self.speller.request(request) {
+                    let index = self.push(at, action, true);
+                    self.calls.insert(*op, index);
+                }
+            }
+            HistoryEvent::WatchOpen { watcher, request, .. } => {
+                let index = self.push(at, Speller::watch(request), true);
+                self.watchers.insert(*watcher, index);
+            }
+            // Its first response says which member it has asked.
+            HistoryEvent::WatchReceive { watcher, response } if let Some(index) = self.watchers.remove(watcher) => {
+                let id = response.header.as_ref().map(|header| header.member_id);
+                let machine = self.plan.nodes.machines().find(|machine| Some(machine.number() as u64) == id);
+                self.steps[index].via = machine.map(|machine| self.place(machine));
             }
             _ => {}
         }

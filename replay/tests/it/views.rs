@@ -67,6 +67,24 @@ fn the_story_begins_with_all_that_shrinking_has_left() {
     assert!(page.lines().all(|line| line.chars().count() <= 100), "{page}");
 }
 
+/// With so much loss nothing commits. Without its requests, the run would commit nothing even without the loss.
+#[test]
+fn a_stall_keeps_its_workload_and_its_cause() {
+    let text = "name = 'stall'\nnodes = 3\nphases.faults = '12s'\nnetwork.loss_permille = 1000\n\
+                knobs = { election_timeout = '100ms', heartbeat_interval = '10ms' }\n\
+                workload = { ops_per_second = 20, timeout = '500ms', mix = { put = 10, others = 0 } }";
+    let folder = tempfile::tempdir().expect("a folder");
+    let source = detcd_scenarios::catalogue::parse("", text).expect("valid");
+    let file =
+        detcd_scenarios::campaign::runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
+    let shrunk: Value = serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON");
+    let scenario = std::fs::read_to_string(shrunk["scenario"].as_str().expect("a path")).expect("it is there");
+    assert!(
+        ["progress violated", "loss_permille", "ops_per_second = 20"].iter().all(|it| scenario.contains(it)),
+        "{scenario}"
+    );
+}
+
 #[test]
 fn a_printed_time_selects_its_event() {
     let trace = said(&["trace", RUN], 0);

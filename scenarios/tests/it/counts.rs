@@ -11,7 +11,7 @@ const SCENARIO: &str = "name = 'counted'\nnodes = 3\nphases.faults = '8s'\n\
     regions = { east = ['m1', 'm2'], west = ['m3'] }\n\
     workload = { preset = 'kubernetes', ops_per_second = 50, timeout = '500ms', regions = ['east', 'west'] }\n\
     steps = [{ at = '1s', do = 'stop m3' }, { at = '2s', do = 'crash m1 for 2s' }, { at = '5s', do = 'start m3' },\
-        { at = '6s', do = 'slow-disk m2 for 0ms' }]";
+        { at = '6s', do = 'no-space m2 for 1ms' }]";
 
 /// Returns the cells of a line, which at least two spaces separate.
 fn cells(line: &str) -> Vec<&str> {
