@@ -25,9 +25,18 @@ test("the shrunk run comes first, with the violation, and the full one behind it
   assert.ok((await events()) > few);
 });
 
-test("the impact has the outages, the latencies and the knobs", async () => {
-  assert.match(await page.textContent("#outages"), /no write for up to \d+ ms/);
-  assert.match(await page.textContent("#latencies"), /writes\d/);
+test("all that shrinking has left comes before what the members did", async () => {
+  await page.click("text=Shrunk run");
+  assert.match(await page.textContent("#settings"), /^\d members?/);
+  assert.match(await page.textContent("#causes"), /watch/);
+  const top = async (selector) => (await page.locator(selector).boundingBox()).y;
+  assert.ok((await top("#causes")) < (await top("#story")));
+  await page.click("text=Full run");
+});
+
+test("the impact has the operations, the latencies and the knobs", async () => {
+  assert.match(await page.textContent("#operations"), /\d+ planned: \d+ succeeded/);
+  assert.match(await page.textContent("#figures"), /writeslatency p50 \d/);
   assert.match(await page.textContent("#knobs"), /^knobs:/);
 });
 

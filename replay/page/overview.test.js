@@ -12,7 +12,7 @@ import { open, page } from "./opened.js";
 const folder = dirname(env.REPORT);
 const show = (name) => open(join(folder, `${name}.html`));
 const box = (selector) => page.locator(selector).first().boundingBox();
-const selectedMs = async () => +(await page.textContent("#event h2")).match(/at ([\d.]+) ms/)[1];
+const selectedSeconds = async () => +(await page.textContent("#event h2")).match(/at (-?[\d.]+)s/)[1];
 
 /** Selects the interval between two shares of the overview. */
 async function drag(from, to) {
@@ -29,8 +29,8 @@ for (const width of [800, 1440]) {
       await page.setViewportSize({ width, height: 900 });
       await show(name);
       assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth));
-      assert.match(await page.textContent(".outages li"), /^No write for .* after crash m\d \(leader\): no leader for/);
-      assert.ok(Math.abs((await box(".outage")).x - (await box(".mark.faults")).x) < width / 20);
+      assert.match(await page.textContent(".incidents li"), /^At 2.* suffered.*no leader.*after crash m\d \(leader\)/);
+      assert.ok(Math.abs((await box(".incident")).x - (await box(".mark.faults")).x) < width / 20);
       assert.ok((await box(".chart .dots.Write")).width > width / 2);
       assert.ok((await page.locator(".span.Leader").count()) >= 2);
       assert.match(await page.getAttribute(".mark[title^=put]", "title"), /<u>key<\/u> .*<\/script>/);
@@ -70,6 +70,6 @@ test("a simulated hour is small and whole, and the command brings any interval",
   execSync(await page.textContent("#interval"), { cwd: folder });
   await show("interval");
   await drag(0.102, 0.103);
-  assert.ok(Math.abs((await selectedMs()) - 0.102 * 3_630_000) < 4_000);
+  assert.ok(Math.abs((await selectedSeconds()) - (0.102 * 3_630 - 20)) < 4);
   assert.ok(await page.isHidden("#omitted"));
 });

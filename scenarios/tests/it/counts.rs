@@ -8,10 +8,10 @@ use crate::html::{between, page, sim};
 
 /// It has errors, regions, and a fault without an effect.
 const SCENARIO: &str = "name = 'counted'\nnodes = 3\nphases.faults = '8s'\n\
-    regions = { east = ['m1', 'm2'], west = ['m3'] }\n\
+    regions = { east = ['m1', 'm2'], west = ['m3'] }\nlinks = [{ from = 'east', to = 'west', latency = '5ms' }]\n\
     workload = { preset = 'kubernetes', ops_per_second = 50, timeout = '500ms', regions = ['east', 'west'] }\n\
-    steps = [{ at = '1s', do = 'stop m3' }, { at = '2s', do = 'crash m1 for 2s' }, { at = '5s', do = 'start m3' },\
-        { at = '6s', do = 'no-space m2 for 1ms' }]";
+    steps = [{ at = '1s', do = 'stop m3' }, { at = '2s', do = 'crash m1 for 2s' }, \
+        { at = '3s', do = 'isolate m3 from m1 for 500ms' }, { at = '5s', do = 'start m3' }]";
 
 /// Returns the cells of a line, which at least two spaces separate.
 fn cells(line: &str) -> Vec<&str> {

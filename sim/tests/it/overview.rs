@@ -136,6 +136,11 @@ fn a_region_that_is_cut_off_is_named() {
     assert!(incident.regions == ["eu"] && incident.duration_ms > 5_000, "{incident:?}");
     // The clients of the other regions also use its member.
     assert!(incident.members == ["m3"] && incident.causes.len() == 2, "{incident:?}");
+
+    let nearest = REGIONS.replace("cut_with_region", "balancer = 'nearest', cut_with_region");
+    let overview = overview_of(&format!("steps = ['move-leader m1', 'sleep 5s', 'isolate m3 for 6s']\n{nearest}"), 1);
+    let incident = &overview.incidents[0];
+    assert_eq!(incident.causes, ["all operations from eu: m3 could not reach a quorum"], "{incident:?}");
 }
 
 #[test]

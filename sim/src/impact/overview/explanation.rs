@@ -78,6 +78,8 @@ impl Context<'_> {
             match worst {
                 // The outage has said that already.
                 Some((cause, _)) if has_outage && cause.is_total() && victims.members.is_empty() => return,
+                // Over long links, some entry is always on its way.
+                Some((Cause::Replication, _)) if !victims.regions.is_empty() => {}
                 Some((cause, _)) => text += &format!(": {cause}"),
                 None => {}
             }

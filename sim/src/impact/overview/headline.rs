@@ -109,6 +109,7 @@ impl Overview {
 }
 
 fn sequence(after: &[String], then: &[String]) -> Option<String> {
-    let parts = [("after", after), ("then", then)].into_iter().filter(|(_, labels)| !labels.is_empty());
+    let earliest_first = Vec::from_iter(after.iter().rev().cloned());
+    let parts = [("after", &earliest_first[..]), ("then", then)].into_iter().filter(|(_, labels)| !labels.is_empty());
     parts.map(|(word, labels)| format!("{word} {}", labels.join("; "))).reduce(|one, next| format!("{one}; {next}"))
 }

@@ -135,6 +135,7 @@ pub(super) fn set_limits(operations: &mut [Operation], overview: &Overview) {
         }
         SLOW_FACTOR * crate::impact::Percentiles::of(calm).p90 + SLOW_MARGIN
     };
+    let first_fault = overview.faults.iter().map(|bar| bar.from).min().unwrap_or(Nanos::MAX);
     let limits = SortedMap::from_iter(latencies.into_iter().map(|(group, latencies)| (group, limit(latencies))));
     for operation in operations {
         let of_kind = |kind| limits.get(&(kind, operation.region)).copied();
@@ -142,6 +143,10 @@ pub(super) fn set_limits(operations: &mut [Operation], overview: &Overview) {
         let of_writes = if operation.kind == Kind::Other { of_kind(Kind::Write) } else { None };
         let own = if operation.kind == Kind::Maintenance { None } else { of_kind(operation.kind) };
         operation.limit = own.max(of_writes).unwrap_or(Nanos::MAX);
+        // The first steps may still have to move the leader to where it belongs.
+        if operation.due < overview.origin && operation.end < first_fault {
+            operation.limit = Nanos::MAX;
+        }
     }
 }
 

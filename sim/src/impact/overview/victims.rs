@@ -86,7 +86,9 @@ impl Victims {
         let count = operations.len().max(1);
         operations.retain(|it| has_suffered(it));
         let percent = (operations.len() * 100 / count) as u64;
-        Victims { kinds, regions, members, percent, obstacles: obstacles(&operations) }
+        // A region that is cut off with its member also tries the others, which have no obstacle.
+        let percent_min = if regions.is_empty() { 50 } else { 10 };
+        Victims { kinds, regions, members, percent, obstacles: obstacles(&operations, percent_min) }
     }
 
     /// Describes them, such as "all writes from eu that went to m1, which was paused".
@@ -120,15 +122,15 @@ impl Victims {
     }
 }
 
-/// Returns the obstacle that most of these operations met at each member, if half of all have met one.
-fn obstacles(operations: &[&Operation]) -> Vec<(Obstacle, Machines)> {
+/// Returns the obstacle that most of these operations met at each member, if this share of all has met one.
+fn obstacles(operations: &[&Operation], percent_min: usize) -> Vec<(Obstacle, Machines)> {
     let mut counts = SortedMap::<(MachineId, Obstacle), usize>::new();
     for attempt in operations.iter().filter_map(|operation| operation.attempt) {
         if let Some(obstacle) = attempt.obstacle {
             *counts.entry((attempt.machine, obstacle)).or_default() += 1;
         }
     }
-    if counts.values().sum::<usize>() * 2 < operations.len() {
+    if counts.values().sum::<usize>() * 100 < operations.len() * percent_min {
         return Vec::new();
     }
     let counts = Vec::from_iter(counts.into_iter().filter(|(_, count)| count * 10 >= operations.len()));
