@@ -5,7 +5,7 @@ import { showCurve } from "./curve.js";
 import { Lanes } from "./lanes.js";
 import { markInterval, showOverview } from "./overview.js";
 import { byId, make, showImpact, showList, showMoment, showVerdict } from "./panes.js";
-import { decisiveEvent, leading } from "./run.js";
+import { decisiveEvent, gaps, leading } from "./run.js";
 
 /** The lanes open on the steps of the story that are this close to the selected event, in microseconds. */
 const NEAR = { before: 100_000, after: 500_000 };
@@ -51,7 +51,13 @@ function showRun(run) {
     markInterval(run, from, to);
   };
   const hasViolation = run.ending !== null && run.ending.checker !== "expect";
-  const showWorst = () => (run.focus ? choose(run.focus[0] / 1000, run.focus[1] / 1000) : select());
+  const showWorst = () => {
+    if (!run.focus) return select();
+    const [from, to] = run.focus.map((ns) => ns / 1000);
+    // Of a long incident, the page has only the beginning and the end.
+    const [omittedFrom] = gaps(run).find(([start]) => start > from) ?? [to];
+    choose(from, Math.min(to, omittedFrom));
+  };
   byId("in").onclick = () => lanes.zoom(0.5);
   byId("out").onclick = () => lanes.zoom(2);
   byId("whole").onclick = () => lanes.show(0, Infinity);

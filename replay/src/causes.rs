@@ -34,8 +34,20 @@ pub(crate) struct Causes {
     pub rows: Vec<Row>,
 }
 
-/// A row, and the name of its request if it may be counted with others.
-type Cause = (Row, Option<&'static str>);
+#[derive(Clone)]
+struct Cause {
+    row: Row,
+    /// The name of its request, if the row may be counted with others.
+    request: Option<&'static str>,
+    /// Whether that request is about leases, the history or the cluster, and so more likely to matter.
+    is_special: bool,
+}
+
+impl Cause {
+    fn alone(row: Row) -> Cause {
+        Cause { row, request: None, is_special: false }
+    }
+}
 
 impl Causes {
     /// Returns `None` if the run is neither shrunk nor small. `named` are the subjects of its violation.
@@ -52,7 +64,10 @@ impl Causes {
         if listing.causes.len() > ROWS_MAX && !run.is_shrunk() {
             return None;
         }
-        let mut rows = condensed(listing.causes);
+        let mut rows = condensed(&listing.causes, |cause| !cause.is_special);
+        if rows.len() > 2 * ROWS_MAX {
+            rows = condensed(&listing.causes, |_| true);
+        }
         rows.iter_mut().for_each(|row| row.text = timeline.ids.shorten(&row.text));
         let heading = if run.is_shrunk() { "What is left after shrinking" } else { "The whole run" };
         Some(Causes { heading, settings: settings(run), rows })
@@ -77,12 +92,13 @@ impl Listing<'_> {
                 HistoryEvent::Invoke { op, request, .. } => self.invoke(event, *op, request),
                 HistoryEvent::Return { op, outcome } if let Some(place) = self.open.remove(op) => {
                     let outcome = describe::outcome(outcome);
-                    self.causes[place].0.text += &format!(" → {}", console::truncate_str(&outcome, OUTCOME_MAX, "…"));
+                    self.causes[place].row.text += &format!(" → {}", console::truncate_str(&outcome, OUTCOME_MAX, "…"));
                 }
                 HistoryEvent::WatchOpen { watcher, request, .. } => {
                     let text = format!("watcher {}: {}", watcher.0, abridged(&Speller::watch(request)));
                     let is_named = self.named.contains(&Subject::Watcher(watcher.0));
-                    self.causes.push((Row::of_cause(event, None, text), (!is_named).then_some("watch")));
+                    let row = Row::of_cause(event, None, text);
+                    self.causes.push(Cause { row, request: (!is_named).then_some("watch"), is_special: false });
                 }
                 _ => {}
             }
@@ -91,11 +107,11 @@ impl Listing<'_> {
             if let Io::Called(_, op) = io
                 && let Some(place) = self.open.get(op)
             {
-                self.causes[*place].0.members = Vec::from_iter(line.machine);
+                self.causes[*place].row.members = Vec::from_iter(line.machine);
             }
         }
         if let Some(text) = fault(line, &lines[event + 1..]) {
-            self.causes.push((Row::of_cause(event, line.machine, text), None));
+            self.causes.push(Cause::alone(Row::of_cause(event, line.machine, text)));
         }
     }
 
@@ -105,7 +121,9 @@ impl Listing<'_> {
             if let (Request::Put(put), Some((fill, text))) = (request, self.fills.last())
                 && put.key.starts_with(&fill.prefix)
             {
-                self.causes.extend((self.filled == 0).then(|| (Row::of_cause(event, None, text.clone()), None)));
+                if self.filled == 0 {
+                    self.causes.push(Cause::alone(Row::of_cause(event, None, text.clone())));
+                }
                 self.filled += 1;
                 if self.filled == fill.keys {
                     self.filled = 0;
@@ -124,7 +142,8 @@ impl Listing<'_> {
         let is_plain =
             matches!(request, Request::Put(_) | Request::Range(_) | Request::DeleteRange(_) | Request::Txn(_));
         self.open.insert(op, self.causes.len());
-        self.causes.push((Row::of_cause(event, None, text), (is_plain && !is_named).then(|| request.name())));
+        let row = Row::of_cause(event, None, text);
+        self.causes.push(Cause { row, request: (!is_named).then(|| request.name()), is_special: !is_plain });
     }
 }
 
@@ -154,20 +173,22 @@ fn fault(line: &TraceLine, later: &[TraceLine]) -> Option<String> {
     Some(text)
 }
 
-/// Counts the longest sequences of plain requests in one row each, until the rows fit on a screen.
-fn condensed(causes: Vec<Cause>) -> Vec<Row> {
+/// Counts the longest sequences of requests that `may_count` in one row each, until the rows fit on a screen.
+fn condensed(causes: &[Cause], may_count: fn(&Cause) -> bool) -> Vec<Row> {
+    let is_counted = |cause: &Cause| cause.request.is_some() && may_count(cause);
     let mut groups =
-        Vec::from_iter(causes.chunk_by(|one, next| one.1.is_some() && next.1.is_some()).map(<[_]>::to_vec));
+        Vec::from_iter(causes.chunk_by(|one, next| is_counted(one) && is_counted(next)).map(<[_]>::to_vec));
     while groups.iter().map(Vec::len).sum::<usize>() > ROWS_MAX {
         let Some(group) = groups.iter_mut().filter(|group| group.len() > 1).max_by_key(|group| group.len()) else {
             break;
         };
         let mut counts = BTreeMap::<&str, usize>::new();
-        group.iter().flat_map(|(_, name)| *name).for_each(|name| *counts.entry(name).or_default() += 1);
+        group.iter().flat_map(|cause| cause.request).for_each(|name| *counts.entry(name).or_default() += 1);
         let counts = Vec::from_iter(counts.iter().map(|(name, count)| format!("{count} {name}"))).join(", ");
-        *group = vec![(Row::of_cause(group[0].0.event, None, format!("{} requests: {counts}", group.len())), None)];
+        let text = format!("{} requests: {counts}", group.len());
+        *group = vec![Cause::alone(Row::of_cause(group[0].row.event, None, text))];
     }
-    groups.into_iter().flatten().map(|(row, _)| row).collect()
+    groups.into_iter().flatten().map(|cause| cause.row).collect()
 }
 
 fn settings(run: &Simulated) -> Vec<String> {

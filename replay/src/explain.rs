@@ -56,7 +56,7 @@ pub fn explain(ExplainArgs { view, for_time, no_shrink }: &ExplainArgs) -> Resul
     page +=
         &format!("\nMember state after the last event\n{}", timeline.moments.table(lines.len() - 1, false).join("\n"));
     if timeline.command.is_none() && !*no_shrink {
-        page += "\n\nThese are the times of the shrunk run, which `shrink` saves. `--no-shrink` explains the full run.";
+        page += "\n\nTimes and lines are those of the shrunk run, which `shrink` saves. See also `--no-shrink`.";
     }
     Ok(page)
 }

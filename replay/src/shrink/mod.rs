@@ -119,8 +119,7 @@ impl Search {
     /// whether the run has become minimal before its time was up.
     fn shrink_to_steps(&mut self) -> bool {
         let time = self.time;
-        let checker = self.report.verdict.violation().map_or("", |violation| violation.checker);
-        let may_become_steps = can_be_steps(&self.best, checker);
+        let may_become_steps = can_be_steps(&self.best);
         // The author's own steps say what they mean to.
         let may_change_steps = may_become_steps || self.best.scenario.program.is_none() && self.has_shrunk_steps;
         if may_become_steps {
@@ -137,7 +136,8 @@ impl Search {
             return !self.is_over();
         }
         self.time = time;
-        if may_change_steps && !self.best.has_only && self.best.crash.is_none() {
+        // With a harsher disk or network, a bound would be exceeded for another cause.
+        if may_change_steps && !self.has_excess() && !self.best.has_only && self.best.crash.is_none() {
             self.make_robust();
         }
         is_minimal
@@ -170,14 +170,10 @@ pub(crate) fn has_shrunk(before: u64, after: u64) -> bool {
     after < LONG_RUN_EVENTS || after * 5 < before * 4
 }
 
-/// Returns whether steps may replace what `case` draws. A bound of `[expect]` is meant for its workload.
-fn can_be_steps(Case { scenario, .. }: &Case, checker: &str) -> bool {
+/// Returns whether steps may replace what `case` draws.
+fn can_be_steps(Case { scenario, .. }: &Case) -> bool {
     let has_own_script = scenario.server.as_ref().is_some_and(|it| it.operator.is_some() || it.overload.is_some());
-    scenario.steps.is_empty()
-        && scenario.program.is_none()
-        && !scenario.drills
-        && !has_own_script
-        && checker != "expect"
+    scenario.steps.is_empty() && scenario.program.is_none() && !scenario.drills && !has_own_script
 }
 
 /// Returns the text of the best case and its run. A failed step has its line only in that text.

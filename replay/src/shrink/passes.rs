@@ -64,9 +64,8 @@ pub(super) const PASSES: [Pass; 12] = [
 impl Search {
     /// Repeats all passes until the highest effort level finds nothing smaller, or the time is up.
     pub fn shrink(&mut self) {
-        if let Some(excess) = self.report.verdict.violation().filter(|violation| violation.checker == "expect") {
-            let is_time = excess.detail.split(' ').next().is_some_and(|figure| figure.ends_with("_ms"));
-            return self.shrink_excess(is_time);
+        if self.has_excess() {
+            return self.shrink_excess();
         }
         if !self.best.scenario.sequence().is_empty() {
             return self.shrink_sequence();
@@ -97,23 +96,32 @@ impl Search {
     }
 
     /// Shrinks a run that exceeds a bound of `[expect]`. The bound is meant for this cluster: with fewer members or
-    /// other timeouts, a run would exceed it for another cause. Times also need the whole workload, without which one
+    /// other timeouts, a run would exceed it for another cause. It also needs the whole workload, without which one
     /// lost request looks like an outage, and one slow request is the 99th percentile.
-    fn shrink_excess(&mut self, is_time: bool) {
+    fn shrink_excess(&mut self) {
         self.fewer_faults(usize::MAX);
         let best = self.best.clone();
         let last_end_ms = best.plan().faults.iter().map(|fault| fault.end / MS).max().unwrap_or(WARMUP_MS);
         let ends = ENDINGS_MS.map(|ms| best.only.until_ms.min(best.only.from_ms + last_end_ms + ms));
         self.take_first(ends.map(|until_ms| best.with(|case| case.only.until_ms = until_ms)));
-        if !is_time {
-            self.fewer_operations(64);
+        // Steps need no list of the operations.
+        if !best.scenario.steps.is_empty() && best.only.faults.is_empty() {
+            self.take_first([best.with(|case| {
+                case.scenario.faults = None;
+                case.has_only = false;
+            })]);
         }
+        self.fewer_steps();
+    }
+
+    pub(super) fn has_excess(&self) -> bool {
+        self.report.verdict.violation().is_some_and(|violation| violation.checker == "expect")
     }
 
     /// Returns whether the violated invariant presumes the workload's rate. Without its requests, nothing would be
     /// committed in a correct cluster, either.
     pub(super) fn needs_workload(&self) -> bool {
-        self.report.verdict.violation().is_some_and(|violation| violation.checker == "progress")
+        self.has_excess() || self.report.verdict.violation().is_some_and(|violation| violation.checker == "progress")
     }
 
     /// Shrinks all but the operations.

@@ -61,7 +61,7 @@ impl Search {
     /// Shrinks a case that has only steps.
     pub(super) fn shrink_steps(&mut self) {
         // An expectation is meant for this cluster and these requests. It would fail anyway with others.
-        if self.has_failed_step() {
+        if self.has_failed_step() || self.has_excess() {
             return self.fewer_steps();
         }
         for extra_seeds in EFFORTS {

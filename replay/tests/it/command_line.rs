@@ -186,17 +186,20 @@ fn shrinking_leaves_the_cause_alone_on_any_number_of_cores() {
 }
 
 #[test]
-fn a_shrunk_scenario_without_steps_is_the_same_run_as_the_shrunk_failure() {
+fn a_shrunk_scenario_is_the_same_run_as_the_shrunk_failure() {
     let text = "name = 'a'\nnodes = 3\nphases.faults = '4s'\nworkload.ops_per_second = 10\n\
         faults = [{ kind = 'crash', place = 'leader', at = '1s', duration = '2s' }]\nexpect.write_outage_ms_max = 200";
-    let folder = tempfile::tempdir().expect("a folder");
-    let source = catalogue::parse("", text).expect("it is valid");
-    let file = runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
-    let Shrunk { repro, scenario, seed, steps, .. } = shrunk(&[&file, "--for=10m"]);
-    assert_eq!(steps, None);
-    let test = catalogue::one(&scenario.expect("it has no crash point")).expect("it is a scenario");
-    let digest = runner::run_seed(&test, seed, false, &folder.path().join("again")).row.digest;
-    assert_eq!(digest, Failure::read(Path::new(&repro)).expect("it is whole").digest);
+    // Drills keep a scenario from becoming steps.
+    for (drills, expected_steps) in [(true, None), (false, Some(1))] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let source = catalogue::parse("", &format!("drills = {drills}\n{text}")).expect("it is valid");
+        let file = runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
+        let Shrunk { repro, scenario, seed, steps, .. } = shrunk(&[&file, "--for=10m"]);
+        assert_eq!(steps, expected_steps);
+        let test = catalogue::one(&scenario.expect("it has no crash point")).expect("it is a scenario");
+        let digest = runner::run_seed(&test, seed, false, &folder.path().join("again")).row.digest;
+        assert_eq!(digest, Failure::read(Path::new(&repro)).expect("it is whole").digest);
+    }
 }
 
 #[test]

@@ -83,6 +83,8 @@ fn a_stall_keeps_its_workload_and_its_cause() {
         ["progress violated", "loss_permille", "ops_per_second = 20"].iter().all(|it| scenario.contains(it)),
         "{scenario}"
     );
+    let page = said(&["explain", shrunk["repro"].as_str().expect("a path")], 0);
+    assert!(page.contains(" requests: ") && page.lines().count() < 50, "{page}");
 }
 
 #[test]
@@ -114,9 +116,21 @@ fn an_exceeded_bound_is_replayed_shrunk_to_its_fault_and_explained() {
     said(&["run", &file], 0);
     let shrunk: Value = serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON");
     let page = said(&["explain", shrunk["repro"].as_str().expect("a path")], 0);
-    for part in ["expect violated", "above its bound", "of 3000", "after power-loss", "\nknobs:", "\npower-loss "] {
-        assert!(page.contains(part) && !page.contains("\npause "), "{part} in {page}");
+    for part in ["expect violated", "above its bound", "of 3000", "after power-loss", "\nknobs:", "  power-loss for "] {
+        assert!(page.contains(part) && !page.contains("pause"), "{part} in {page}");
     }
+}
+
+#[test]
+fn steps_that_exceed_a_bound_stay_steps_and_lose_the_harmless_ones() {
+    let text = "name = 'bound'\nnodes = 3\nexpect.write_outage_max = '2900ms'\n\
+                steps = [{ at = '1s', do = 'pause follower for 50ms' }, { at = '3s', do = 'kill m1, m2 for 3s' }]";
+    let folder = tempfile::tempdir().expect("a folder");
+    let source = detcd_scenarios::catalogue::parse("", text).expect("valid");
+    let file =
+        detcd_scenarios::campaign::runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
+    let shrunk: Value = serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON");
+    assert!(shrunk["steps"] == 1 && shrunk["failing_seeds"].as_u64() > Some(10), "{shrunk}");
 }
 
 #[test]

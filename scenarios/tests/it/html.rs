@@ -36,7 +36,7 @@ pub fn between<'a>(text: &'a str, start: &str, end: &str) -> Vec<&'a str> {
 #[test]
 fn a_single_run_explains_its_incident_in_the_times_of_its_file() {
     let said = sim(folder().path(), "run mine.toml --seed 1", 0);
-    for part in ["\nAt 1.", "after crash m", ": no leader\n", "which was down", "  1s  ", "add --html FILE"] {
+    for part in ["\nAt 1.", "after crash m", ": no leader", "which was down", "  1s  ", "add --html FILE"] {
         assert!(said.contains(part), "{part} in {said}");
     }
     let options = RunOptions { has_overview: true, ..RunOptions::default() };

@@ -129,6 +129,17 @@ fn a_partial_incident_has_its_share_its_members_and_their_obstacle() {
 }
 
 #[test]
+fn an_incident_covers_its_outage_whatever_the_cause() {
+    for fault in ["loss m1 by 100% for 4s", "delay m1 by 3s for 5s", "kill m1, m2 for 4s"] {
+        let steps = format!("steps = ['move-leader m1', 'sleep 4s', '{fault}', 'sleep 9s']");
+        let overview = overview_of(&format!("{steps}\nworkload = {{ preset = 'kubernetes', ops_per_second = 50 }}"), 1);
+        let outage = overview.outages.iter().find(|outage| outage.is_of_writes).expect("there is one");
+        let (from, to) = overview.incidents.iter().max_by_key(|it| it.suffered()).expect("there is one").interval();
+        assert!(outage.is_in_incident && from <= outage.from && outage.to <= to, "{fault}: {:?}", overview.incidents);
+    }
+}
+
+#[test]
 fn a_region_that_is_cut_off_is_named() {
     let overview =
         overview_of(&format!("steps = ['move-leader m1', 'sleep 5s', 'isolate m3 for 6s', 'sleep 9s']\n{REGIONS}"), 1);
@@ -140,7 +151,9 @@ fn a_region_that_is_cut_off_is_named() {
     let nearest = REGIONS.replace("cut_with_region", "balancer = 'nearest', cut_with_region");
     let overview = overview_of(&format!("steps = ['move-leader m1', 'sleep 5s', 'isolate m3 for 6s']\n{nearest}"), 1);
     let incident = &overview.incidents[0];
-    assert_eq!(incident.causes, ["all operations from eu: m3 could not reach a quorum"], "{incident:?}");
+    assert!(incident.duration_ms >= 5_900, "it lasts until the region is served again: {incident:?}");
+    let [cause] = &incident.causes[..] else { panic!("{incident:?}") };
+    assert!(cause.starts_with("all operations from eu") && cause.ends_with("could not reach a quorum"), "{cause}");
 }
 
 #[test]

@@ -255,9 +255,10 @@ impl Collector {
         outages.sort_by_key(|outage| Reverse(outage.length()));
         incident::set_limits(&mut self.operations, &overview);
         for (mut incident, operations) in incident::find(&self.operations, &overview) {
-            context.explain(&mut incident, operations, &mut outages);
             let (from, to) = incident.interval();
             (incident.after, incident.then) = overview.faults_around(from, to);
+            context.explain(&mut incident, operations, &mut outages);
+            incident.recount(&self.operations);
             overview.incidents.push(incident);
         }
         Overview { outages, ..overview }

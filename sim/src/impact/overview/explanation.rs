@@ -1,14 +1,15 @@
 //! Gives an incident its causes: the outages within it, and who suffered beside them.
 
-use super::cluster::Cause;
+use super::cluster::{Cause, Machines};
+use super::duration;
 use super::incident::{Incident, Kind, LENGTH_MIN, Operation};
 use super::outage::{self, Outage};
-use super::victims::Victims;
+use super::victims::{Victims, has_suffered_at_member};
 use crate::history::{MS, Nanos};
 
 /// An incident names at most this many outages. Each lasts a tenth of it, or this long.
 const OUTAGES_MAX: usize = 2;
-const LONG_OUTAGE: Nanos = 1_000 * MS;
+const LONG_OUTAGE: Nanos = 500 * MS;
 /// The operations that an outage has held are served within this time after it.
 const BACKLOG: Nanos = 100 * MS;
 
@@ -24,24 +25,28 @@ impl Context<'_> {
     /// Fills in the causes of `incident`, and marks the `outages` that it names. Those are ordered by their lengths.
     pub fn explain(&self, incident: &mut Incident, operations: &[Operation], outages: &mut [Outage]) {
         let (from, to) = incident.interval();
-        let mut named: Vec<(Outage, &str)> = Vec::new();
+        // Each outage, with that of the reads if it was at the same time.
+        let mut named: Vec<(Outage, Option<Outage>)> = Vec::new();
         for is_of_writes in [true, false] {
-            let own = outages.iter_mut().filter(|it| it.is_of_writes == is_of_writes && self.is_real(it, from, to));
-            for outage in own {
+            for outage in outages.iter_mut().filter(|outage| outage.is_of_writes == is_of_writes) {
+                if !self.is_real(outage, from, to, operations) {
+                    continue;
+                }
                 let is_same = |other: &Outage| other.overlap(outage.from, outage.to) * 2 > outage.length();
-                if let Some((other, noun)) = named.iter_mut().find(|(other, _)| is_same(other)) {
+                if let Some((_, of_reads)) = named.iter_mut().find(|(other, _)| is_same(other)) {
                     outage.is_in_incident = true;
-                    if outage.length() * 2 > other.length() {
-                        *noun = "write or read";
-                    }
+                    of_reads.get_or_insert(outage.clone());
                 } else if named.len() < OUTAGES_MAX {
                     outage.is_in_incident = true;
-                    named.push((outage.clone(), outage.noun()));
+                    named.push((outage.clone(), None));
                 }
             }
         }
         named.sort_by_key(|(outage, _)| outage.from);
-        incident.causes = named.iter().map(|(outage, noun)| outage.describe(noun)).collect();
+        for (outage, of_reads) in &named {
+            incident.causes.push(describe(outage, of_reads.as_ref()));
+            incident.cover(outage.from, outage.to);
+        }
         // An outage holds the clients of all members, and so tells nothing about any of them.
         let is_held = |it: &&Operation| {
             let mut intervals = named.iter().map(|(outage, _)| outage.from..outage.to + BACKLOG);
@@ -58,12 +63,12 @@ impl Context<'_> {
 
     /// Tells an outage within the interval of an incident from a gap in which the clients happened to ask only the
     /// members that could not serve.
-    fn is_real(&self, outage: &Outage, from: Nanos, to: Nanos) -> bool {
+    fn is_real(&self, outage: &Outage, from: Nanos, to: Nanos, operations: &[Operation]) -> bool {
         let overlap = outage.overlap(from, to);
         let sums = outage::sums(self.periods[usize::from(!outage.is_of_writes)], outage.from, outage.to);
         let total: Nanos = sums.iter().filter(|(cause, _)| cause.is_total()).map(|(_, ns)| ns).sum();
         let is_long = outage.length() >= LENGTH_MIN && (overlap >= LONG_OUTAGE || overlap * 10 > to - from);
-        is_long && (total * 2 > outage.length() || overlap * 4 > (to - from) * 3)
+        is_long && (total * 2 > outage.length() || overlap * 4 > (to - from) * 3 || has_hit_most(outage, operations))
     }
 
     fn add_victims(&self, incident: &mut Incident, victims: &Victims, has_outage: bool) {
@@ -85,5 +90,25 @@ impl Context<'_> {
             }
         }
         incident.causes.push(if has_outage { format!("otherwise {text}") } else { text });
+    }
+}
+
+/// Returns whether the operations that were due in an outage have suffered at most of the members that clients use.
+fn has_hit_most(outage: &Outage, operations: &[Operation]) -> bool {
+    let kind = if outage.is_of_writes { Kind::Write } else { Kind::Read };
+    let is_hit = |it: &&Operation| it.kind == kind && (outage.from..outage.to).contains(&it.due);
+    let machine = |operation: &Operation| operation.attempt.map(|attempt| attempt.machine);
+    let hit = operations.iter().filter(is_hit).filter(|it| has_suffered_at_member(it)).filter_map(machine);
+    let count = Machines::from_iter(hit).count();
+    count > 1 && count * 2 > Machines::from_iter(operations.iter().filter_map(machine)).count()
+}
+
+fn describe(outage: &Outage, of_reads: Option<&Outage>) -> String {
+    match of_reads {
+        None => outage.describe(outage.noun()),
+        Some(reads) if reads.length().abs_diff(outage.length()) * 20 <= outage.length() => {
+            outage.describe("write or read")
+        }
+        Some(reads) => format!("{}; no read for {}", outage.describe(outage.noun()), duration(reads.length())),
     }
 }

@@ -60,6 +60,20 @@ impl Incident {
         (self.start_ms * MS, (self.start_ms + self.duration_ms) * MS)
     }
 
+    /// Extends it to include this interval.
+    pub(super) fn cover(&mut self, from: Nanos, to: Nanos) {
+        let end_ms = to.div_ceil(MS).max(self.start_ms + self.duration_ms);
+        self.start_ms = self.start_ms.min(from / MS);
+        self.duration_ms = end_ms - self.start_ms;
+    }
+
+    /// Counts the operations that were due in it, if it has been extended. They are ordered by `due`.
+    pub(super) fn recount(&mut self, operations: &[Operation]) {
+        let (from, to) = self.interval();
+        let due_before = |at: Nanos| operations.partition_point(|operation| operation.due < at);
+        self.operations = self.operations.max((due_before(to) - due_before(from)) as u64);
+    }
+
     /// Returns the number of operations that had errors or were slow.
     pub fn suffered(&self) -> u64 {
         self.errors + self.slow
@@ -166,12 +180,22 @@ pub(super) fn find<'a>(operations: &'a [Operation], overview: &Overview) -> Vec<
     for indexes in suffering.chunk_by(is_continued) {
         let last = indexes[indexes.len() - 1];
         let own = &operations[indexes[0]..=last];
-        let incident = count(own, start_of(&own[0], &disturbances), end_of(last));
+        let mut incident = count(own, start_of(&own[0], &disturbances), end_of(last));
         if is_significant(&incident, own) {
+            incident.cover(Nanos::MAX, recovered_at(&operations[last..]));
             incidents.push((incident, own));
         }
     }
     incidents
+}
+
+/// Returns when the first of `operations` ended, or an equal one was served as usual. Those of other clients may have
+/// been served all along.
+fn recovered_at(operations: &[Operation]) -> Nanos {
+    let class = |it: &Operation| (it.kind, it.region, it.attempt.map(|attempt| attempt.machine));
+    let last = &operations[0];
+    let later = operations[1..].iter().take_while(|other| other.due < last.end);
+    later.filter(|other| class(other) == class(last)).map(|other| other.end).fold(last.end, Nanos::min)
 }
 
 /// Returns whether the trouble that begins at `to` continues the one that ended at `from`, with `served` operations

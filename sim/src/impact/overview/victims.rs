@@ -50,7 +50,7 @@ fn singled_out<G: Copy + Ord>(operations: impl Iterator<Item = (G, bool)>) -> Ve
 }
 
 /// Returns whether an operation suffered at its member, and not only in the queue of its client.
-fn has_suffered_at_member(operation: &Operation) -> bool {
+pub(super) fn has_suffered_at_member(operation: &Operation) -> bool {
     operation.attempt.is_some_and(|attempt| operation.is_error || attempt.waited > operation.limit)
 }
 
