@@ -195,7 +195,7 @@ impl Transcript {
             // Its first response says which member it has asked.
             HistoryEvent::WatchReceive { watcher, response } if let Some(index) = self.watchers.remove(watcher) => {
                 let id = response.header.as_ref().map(|header| header.member_id);
-                let machine = self.plan.nodes.machines().find(|machine| Some(machine.number() as u64) == id);
+                let machine = self.plan.nodes.machines().find(|machine| Some(machine.number()) == id);
                 self.steps[index].via = machine.map(|machine| self.place(machine));
             }
             _ => {}

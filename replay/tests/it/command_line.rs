@@ -189,10 +189,10 @@ fn shrinking_leaves_the_cause_alone_on_any_number_of_cores() {
 fn a_shrunk_scenario_is_the_same_run_as_the_shrunk_failure() {
     let text = "name = 'a'\nnodes = 3\nphases.faults = '4s'\nworkload.ops_per_second = 10\n\
         faults = [{ kind = 'crash', place = 'leader', at = '1s', duration = '2s' }]\nexpect.write_outage_ms_max = 200";
-    // Drills keep a scenario from becoming steps.
-    for (drills, expected_steps) in [(true, None), (false, Some(1))] {
+    // Beside steps, a drawn fault stays one.
+    for (more, expected_steps) in [("steps = ['put a 1']", None), ("", Some(1))] {
         let folder = tempfile::tempdir().expect("a folder");
-        let source = catalogue::parse("", &format!("drills = {drills}\n{text}")).expect("it is valid");
+        let source = catalogue::parse("", &format!("{more}\n{text}")).expect("it is valid");
         let file = runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
         let Shrunk { repro, scenario, seed, steps, .. } = shrunk(&[&file, "--for=10m"]);
         assert_eq!(steps, expected_steps);

@@ -93,14 +93,19 @@ impl Context<'_> {
     }
 }
 
-/// Returns whether the operations that were due in an outage have suffered at most of the members that clients use.
+/// Returns whether the operations that were due in an outage have suffered at most of the members that clients use, and
+/// are too many in a row for the share that has suffered in the whole incident.
 fn has_hit_most(outage: &Outage, operations: &[Operation]) -> bool {
     let kind = if outage.is_of_writes { Kind::Write } else { Kind::Read };
-    let is_hit = |it: &&Operation| it.kind == kind && (outage.from..outage.to).contains(&it.due);
-    let machine = |operation: &Operation| operation.attempt.map(|attempt| attempt.machine);
-    let hit = operations.iter().filter(is_hit).filter(|it| has_suffered_at_member(it)).filter_map(machine);
-    let count = Machines::from_iter(hit).count();
-    count > 1 && count * 2 > Machines::from_iter(operations.iter().filter_map(machine)).count()
+    let all = Vec::from_iter(operations.iter().filter(|operation| operation.kind == kind));
+    let suffered = Vec::from_iter(all.iter().copied().filter(|operation| has_suffered_at_member(operation)));
+    let hit = Vec::from_iter(suffered.iter().copied().filter(|it| (outage.from..outage.to).contains(&it.due)));
+    let members = |some: &[&Operation]| Machines::from_iter(some.iter().filter_map(|it| Some(it.attempt?.machine)));
+    // In how many of a million such incidents as many would suffer in a row by chance.
+    let count = all.len() as u128;
+    let by_chance = hit.iter().fold(count * 1_000_000, |odds, _| odds * suffered.len() as u128 / count);
+    let is_evident = by_chance < 10_000 || suffered.len() * 10 >= all.len() * 9;
+    is_evident && members(&hit).count() > (members(&all).count() / 2).max(1)
 }
 
 fn describe(outage: &Outage, of_reads: Option<&Outage>) -> String {
