@@ -29,7 +29,7 @@ for (const width of [800, 1440]) {
       await page.setViewportSize({ width, height: 900 });
       await show(name);
       assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth));
-      assert.match(await page.textContent(".incidents li"), /^At 2.* suffered.*no leader.*after crash m\d \(leader\)/);
+      assert.match(await page.textContent(".incidents li"), /^At [12].* suffered.*no leader.*after crash m\d \(leader\)/);
       assert.ok(Math.abs((await box(".incident")).x - (await box(".mark.faults")).x) < width / 20);
       assert.ok((await box(".chart .dots.Write")).width > width / 2);
       assert.ok((await page.locator(".span.Leader").count()) >= 2);

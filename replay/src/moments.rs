@@ -227,7 +227,8 @@ impl StateHistory {
 /// # Errors
 /// Fails if the run cannot be loaded or replayed.
 pub fn state(args: &StateArgs) -> Result<String, UsageError> {
-    let (mut origin, end) = (Origin::of(&args.which)?, window(None, args.at_ms).end);
+    let mut origin = Origin::of(&args.which)?;
+    let end = window(None, args.at_ms).end;
     if let Origin::Simulated(run) = &mut origin {
         run.options.until = Some(end);
     }

@@ -1,6 +1,7 @@
 //! Tests the views of a run (`trace`, `explain`, `diff`, `state`, `report`) and reseeding. They use the `must-fail`
 //! scenario, which feeds a checker a wrong response to the twentieth put.
 
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -16,6 +17,14 @@ fn said(args: &[&str], status: i32) -> String {
 fn events(filters: &[&str]) -> Vec<Value> {
     let text = said(&[&["trace", RUN, "--json"], filters].concat(), 0);
     text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+}
+
+/// Runs a scenario that fails, replays its failure, and returns the result of shrinking it.
+fn shrunk(text: &str, folder: &Path) -> Value {
+    let source = detcd_scenarios::catalogue::parse("", text).expect("valid");
+    let file = detcd_scenarios::campaign::runner::run_seed(&source, 1, false, folder).row.repro.expect("it fails");
+    said(&["run", &file], 0);
+    serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON")
 }
 
 #[test]
@@ -74,10 +83,7 @@ fn a_stall_keeps_its_workload_and_its_cause() {
                 knobs = { election_timeout = '100ms', heartbeat_interval = '10ms' }\n\
                 workload = { ops_per_second = 20, timeout = '500ms', mix = { put = 10, others = 0 } }";
     let folder = tempfile::tempdir().expect("a folder");
-    let source = detcd_scenarios::catalogue::parse("", text).expect("valid");
-    let file =
-        detcd_scenarios::campaign::runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
-    let shrunk: Value = serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON");
+    let shrunk = shrunk(text, folder.path());
     let scenario = std::fs::read_to_string(shrunk["scenario"].as_str().expect("a path")).expect("it is there");
     assert!(
         ["progress violated", "loss_permille", "ops_per_second = 20"].iter().all(|it| scenario.contains(it)),
@@ -110,11 +116,7 @@ fn an_exceeded_bound_is_replayed_shrunk_to_its_fault_and_explained() {
                 faults = [{ kind = 'pause', at_ms = [100], duration_ms = 50 },\n\
                 { kind = 'power-loss', at_ms = [1000], duration_ms = 4000 }]";
     let folder = tempfile::tempdir().expect("a folder");
-    let source = detcd_scenarios::catalogue::parse("", text).expect("valid");
-    let file =
-        detcd_scenarios::campaign::runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
-    said(&["run", &file], 0);
-    let shrunk: Value = serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON");
+    let shrunk = shrunk(text, folder.path());
     let page = said(&["explain", shrunk["repro"].as_str().expect("a path")], 0);
     for part in ["expect violated", "above its bound", "of 3000", "after power-loss", "\nknobs:", "  power-loss for "] {
         assert!(page.contains(part) && !page.contains("pause"), "{part} in {page}");
@@ -126,10 +128,7 @@ fn steps_that_exceed_a_bound_stay_steps_and_lose_the_harmless_ones() {
     let text = "name = 'bound'\nnodes = 3\nexpect.write_outage_max = '2900ms'\n\
                 steps = [{ at = '1s', do = 'pause follower for 50ms' }, { at = '3s', do = 'kill m1, m2 for 3s' }]";
     let folder = tempfile::tempdir().expect("a folder");
-    let source = detcd_scenarios::catalogue::parse("", text).expect("valid");
-    let file =
-        detcd_scenarios::campaign::runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
-    let shrunk: Value = serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON");
+    let shrunk = shrunk(text, folder.path());
     assert!(shrunk["steps"] == 1 && shrunk["failing_seeds"].as_u64() > Some(10), "{shrunk}");
 }
 
@@ -139,10 +138,7 @@ fn a_slow_failover_is_still_one_after_shrinking() {
                 faults = [{ kind = 'crash', place = 'leader', at = '1s', duration = '3s' },\n\
                 { kind = 'loss', at = ['5s', '7s'], duration = '1s', strength = 50 }]";
     let folder = tempfile::tempdir().expect("a folder");
-    let source = detcd_scenarios::catalogue::parse("", text).expect("valid");
-    let file =
-        detcd_scenarios::campaign::runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
-    let shrunk: Value = serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON");
+    let shrunk = shrunk(text, folder.path());
     let source = detcd_scenarios::catalogue::one(shrunk["scenario"].as_str().expect("a path")).expect("valid");
     let report = detcd_sim::run(&source.scenario, shrunk["seed"].as_u64().expect("a seed"), &Default::default());
     assert_eq!((source.scenario.nodes.min, report.fault_count()), (3, 1));
