@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use detcd_sim::scenario::{FaultTarget, Group, Step};
+use detcd_sim::scenario::{FaultTarget, Group, Span, Step};
 use toml::{Table, Value};
 
 use super::bulk;
@@ -19,6 +19,8 @@ const SELECTION_SEEDS: Range<u64> = 1_000..1_020;
 const ENOUGH_FAILURES: u64 = 19;
 /// How many of the cases through which the shrinker has passed are compared.
 const EARLIER_CASES_MAX: usize = 24;
+/// How much longer the steps may take with another seed.
+const SPARE_MS: u64 = 10_000;
 
 /// Settings that make rare events common: lost and torn writes, wide windows for a crash, and frequent rollovers.
 const INTENSIFIED: [&str; 9] = [
@@ -36,6 +38,12 @@ const INTENSIFIED: [&str; 9] = [
 impl Search {
     /// Replaces the best steps by the small variant that fails on most seeds.
     pub(super) fn make_robust(&mut self) {
+        // A fault phase that ends with this run's violation would cut off the steps of other seeds, and so fail them.
+        if self.best.with_default_phases() != self.best {
+            let faults_ms = Span::fixed(self.best.scenario.phases.faults_ms.max + SPARE_MS);
+            self.take_first([self.best.with(|case| case.scenario.phases.faults_ms = faults_ms)]);
+            self.earlier.retain(|case| case.with_default_phases() == *case);
+        }
         let mut failures = self.failing_seeds(&self.best, SELECTION_SEEDS, 0).len() as u64;
         let stride = self.earlier.len().div_ceil(EARLIER_CASES_MAX).max(1);
         let earlier = Vec::from_iter(std::mem::take(&mut self.earlier).into_iter().rev().step_by(stride));
