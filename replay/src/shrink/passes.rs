@@ -115,13 +115,13 @@ impl Search {
     }
 
     pub(super) fn has_excess(&self) -> bool {
-        self.report.verdict.violation().is_some_and(|violation| violation.checker == "expect")
+        self.violates("expect")
     }
 
     /// Returns whether the violated invariant presumes the workload's rate. Without its requests, nothing would be
     /// committed in a correct cluster, either.
     pub(super) fn needs_workload(&self) -> bool {
-        self.has_excess() || self.report.verdict.violation().is_some_and(|violation| violation.checker == "progress")
+        self.has_excess() || self.violates("progress")
     }
 
     /// Shrinks all but the operations.

@@ -59,6 +59,11 @@ impl Search {
         self.report.events >= LONG_RUN_EVENTS
     }
 
+    /// Returns whether the best case fails this checker.
+    pub fn violates(&self, checker: &str) -> bool {
+        self.report.verdict.violation().is_some_and(|violation| violation.checker == checker)
+    }
+
     pub fn must_yield(&self) -> bool {
         self.spent_events >= self.turn_ends_at || self.is_over()
     }

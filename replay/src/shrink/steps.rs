@@ -61,7 +61,7 @@ impl Search {
     /// Shrinks a case that has only steps.
     pub(super) fn shrink_steps(&mut self) {
         // An expectation is meant for this cluster and these requests. It would fail anyway with others.
-        if self.has_failed_step() || self.has_excess() {
+        if self.violates(detcd_sim::steps::CHECKER) || self.has_excess() {
             return self.fewer_steps();
         }
         for extra_seeds in EFFORTS {
@@ -95,10 +95,6 @@ impl Search {
             });
         }
         self.fewer_settings();
-    }
-
-    fn has_failed_step(&self) -> bool {
-        self.report.verdict.violation().is_some_and(|it| it.checker == detcd_sim::steps::CHECKER)
     }
 
     pub(super) fn fewer_steps(&mut self) {

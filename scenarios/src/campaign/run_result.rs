@@ -83,7 +83,8 @@ pub fn describe_knobs(knobs: &BTreeMap<String, Span>) -> String {
 impl fmt::Display for Measurements {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Costs { messages, message_bytes, fsyncs, disk_bytes } = self.costs;
-        self.impact.figures().iter().try_for_each(|(label, text)| writeln!(f, "{:<12}{text}", format!("{label}:")))?;
+        self.impact.fmt_figures(f)?;
+        writeln!(f)?;
         write!(f, "costs:      {messages} messages, {message_bytes} bytes; {fsyncs} fsyncs, {disk_bytes} disk bytes")?;
         if !self.knobs.is_empty() {
             write!(f, "\n{}", describe_knobs(&self.knobs))?;

@@ -100,6 +100,13 @@ impl Impact {
         Ok(())
     }
 
+    /// Writes the figures under their labels, without a final newline.
+    #[doc(hidden)]
+    pub fn fmt_figures(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let lines = self.figures().into_iter().map(|(label, text)| format!("{:<12}{text}", format!("{label}:")));
+        f.write_str(&Vec::from_iter(lines).join("\n"))
+    }
+
     /// Writes the tables of the regions, and of the steps or else of a few faults. Each begins with an empty line.
     #[doc(hidden)]
     pub fn fmt_tables(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -129,8 +136,7 @@ impl fmt::Display for Percentiles {
 /// Formats the figures of the whole run, followed by tables of its regions, and of its steps or faults.
 impl fmt::Display for Impact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines = self.figures().into_iter().map(|(label, text)| format!("{:<12}{text}", format!("{label}:")));
-        f.write_str(&Vec::from_iter(lines).join("\n"))?;
+        self.fmt_figures(f)?;
         self.fmt_tables(f)
     }
 }
