@@ -386,7 +386,8 @@ async fn a_scenario_whose_faults_are_all_left_out_says_so() -> Outcome {
 #[tokio::test]
 async fn steps_of_one_kind_in_one_line_do_not_cover_for_each_other() -> Outcome {
     let file = scenario("")?;
-    let steps = "['watch-cut for 50ms', 'watch-cut for 50ms', 'sleep 100ms']";
+    // Of two faults that start at once, either may cut the watch.
+    let steps = "['watch-cut for 50ms', 'sleep 100ms', 'watch-cut for 50ms', 'sleep 100ms']";
     std::fs::write(&file, format!("name = 'x'\nnodes = 1\nsteps = {steps}\nprogram = {{}}"))?;
     let program = async |mut client: Client, control: Control| {
         let mut watch = client.watch("k", None).await?;
@@ -398,6 +399,6 @@ async fn steps_of_one_kind_in_one_line_do_not_cover_for_each_other() -> Outcome 
     };
     let result = drive_with_control(&[&file.path().to_string_lossy(), "--ready-on-begin"], program).await?;
     let gap = |step| format!("no `watch-cut` in line 3 (step {step}) had an effect on the program");
-    assert!(!is_untested(&result, &gap(1)) && is_untested(&result, &gap(2)), "{result:#}");
+    assert!(!is_untested(&result, &gap(1)) && is_untested(&result, &gap(3)), "{result:#}");
     Ok(())
 }
