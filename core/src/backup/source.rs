@@ -11,9 +11,13 @@ use super::restore::{RestoreError, auth_scalars, each};
 use crate::digest::Digest;
 use crate::input::Listing;
 use crate::proto::etcdserverpb as pb;
+use crate::state_machine::StoreView;
 use crate::types::{ClusterId, LogIndex, NodeId, Revision, Term};
 use crate::voters::Binding;
 use crate::wal::{ABSTENTION_FILE, ReadFile, Recovery};
+
+/// How many of its last revisions a directory compares with another.
+const COMPARED_REVISIONS: Revision = 1024;
 
 /// The data directory of a stopped detcd or etcd member, as a candidate for a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,6 +48,20 @@ struct History {
     digest: Digest,
     revision: Revision,
     lineage: Lineage,
+    /// The digest of the records of each recent revision. A term may have been used twice, or be in a checkpoint.
+    recent: BTreeMap<Revision, Digest>,
+}
+
+impl History {
+    fn new(view: &StoreView, lineage: Lineage) -> History {
+        let first = (view.revision() - COMPARED_REVISIONS).max(view.compacted()) + 1;
+        let mut recent: BTreeMap<Revision, Digest> = BTreeMap::new();
+        for record in view.records_between(first, view.revision()) {
+            let digest = recent.entry(record.at().revision).or_default();
+            *digest = digest.with(record.digest());
+        }
+        History { digest: view.digest(), revision: view.revision(), lineage, recent }
+    }
 }
 
 impl Source {
@@ -62,7 +80,7 @@ impl Source {
             directory_ids,
             bindings: view.members().map(|member| NodeId(member.id)).map(|id| (id, view.binding_of(id))).collect(),
             version: view.version(),
-            history: Some(History { digest: view.digest(), revision: view.revision(), lineage: found.lineage.clone() }),
+            history: Some(History::new(view, found.lineage.clone())),
         }
     }
 
@@ -75,7 +93,9 @@ impl Source {
             return false;
         }
         let index = theirs.lineage.committed;
+        let mut committed = theirs.recent.range(..=theirs.lineage.committed_revision);
         index > self.last.1
+            || committed.any(|(revision, digest)| own.recent.get(revision).is_some_and(|own| own != digest))
             || theirs.lineage.committed_revision > own.revision
             || own.lineage.term_at(index).is_some_and(|term| Some(term) != theirs.lineage.term_at(index))
             || self.last == other.last && own.digest != theirs.digest

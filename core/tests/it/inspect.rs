@@ -104,6 +104,7 @@ fn a_rolled_back_directory_lacks_the_history_that_it_has_lost() {
     assert!(continued(2, &[]).lacks_history_of(&lost), "it is shorter");
     assert!(continued(2, &["b"; 9]).lacks_history_of(&lost), "its entry has another term");
     assert!(continued(1, &["b"; 5]).lacks_history_of(&lost), "it has other data");
+    assert!(continued(1, &["b"; 9]).lacks_history_of(&lost), "it has used the term again, and is longer");
 }
 
 #[test]

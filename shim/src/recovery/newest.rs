@@ -7,6 +7,8 @@ use detcd_core::backup::Source;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{LogIndex, NodeId, Term};
 
+use crate::disk::Marker;
+
 /// The directories that have been read so far, and what was read from the newest one.
 pub(crate) struct Selection<T> {
     /// The directories whose logs are intact.
@@ -62,7 +64,12 @@ impl<T> Selection<T> {
     /// Fails if their histories differ, as after a disk rollback or a restore of different backups.
     pub(crate) fn check_history(&self) -> Result<(), String> {
         let Some(newest) = &self.newest else { return Ok(()) };
-        match self.all.iter().find(|(_, other)| newest.source.lacks_history_of(other)) {
+        // The marker proves a conflict that may be too old to see.
+        let is_diverged = |dir: &Path| Marker::Diverged.is_set(dir);
+        let conflicts = |(dir, other): &&(PathBuf, Source)| {
+            newest.source.lacks_history_of(other) || is_diverged(dir) && !is_diverged(&newest.dir)
+        };
+        match self.all.iter().find(conflicts) {
             None => Ok(()),
             Some((other, _)) => Err(format!(
                 "{0} and {1} have different histories, so neither is the newest; see what differs with \
@@ -192,6 +199,21 @@ mod tests {
         let bindings = [Binding::Bound(3), Binding::Bound(4), Binding::Unbound, Binding::Open];
         assert_eq!(bindings.map(|third| warns(third, 3)), [false, true, true, true]);
         assert_eq!(bindings.map(|third| warns(third, 2)), [false; 4]);
+    }
+
+    #[test]
+    fn a_diverged_directory_is_refused_beside_a_newer_one_that_is_not() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let mut selection = Selection::new();
+        for (id, dir) in (1..).zip(&dirs) {
+            selection.add(dir.path(), source(id, 3, (2, id)), true, ()).expect("they are of one cluster");
+        }
+        assert_eq!(selection.check_history(), Ok(()));
+        for (dir, is_refused) in dirs.iter().zip([true, false]) {
+            std::fs::create_dir(dir.path().join("member")).expect("it is writable");
+            Marker::Diverged.set(dir.path(), true).expect("it is writable");
+            assert_eq!(selection.check_history().is_err(), is_refused);
+        }
     }
 
     #[test]
