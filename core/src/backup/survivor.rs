@@ -78,6 +78,11 @@ impl Survivor {
         self.log.cluster_id
     }
 
+    /// Returns the member's own entry in the member list.
+    pub fn member(&self) -> &pb::Member {
+        &self.this_member
+    }
+
     /// Returns whether [`Survivor::go_on_alone`] would have to raise a cluster version that `config` holds.
     pub fn breaks_hold(&self, config: &NodeConfig) -> bool {
         config.holds_version && self.state.as_view().version() < INCARNATION_ID_SINCE

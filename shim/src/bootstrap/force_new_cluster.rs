@@ -138,6 +138,14 @@ async fn force(
 ) -> Result<Vec<String>, ForceError> {
     let survivor = find_survivor(node, encryption.as_ref(), dir)?;
     let others: Vec<pb::Member> = survivor.others().cloned().collect();
+    let recorded = peer_urls(survivor.member());
+    if !config.advertised_peer_urls().iter().any(|url| recorded.contains(url)) {
+        tracing::warn!(
+            "recorded-urls" = survivor.member().peer_ur_ls.join(","),
+            hint = "unless they lead to this host, run `etcdctl member update` before you add members",
+            "the forced member is listed at other peer URLs than it advertises"
+        );
+    }
     if survivor.is_independent() && !has_unlisted_peers(config) {
         return Ok(Vec::new());
     }
