@@ -20,6 +20,8 @@
 //!
 //! This module knows nothing about terms, the log, or the keys that are attached to a lease.
 
+mod invariants;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 

@@ -153,6 +153,8 @@ marks! {
         ForwardedReadRefused = "forward: a read was refused by a leader with too many",
         /// A busy follower forwarded several proposals in one batch.
         ForwardedTogether = "forward: proposals left together",
+        /// A member began to fsync its commit index, in order to apply a change of the voters.
+        ChangeWaitsForFsync = "members: a change waits for the fsync of its commit",
         /// A removed member kept responding to peers that did not know of its removal yet.
         RemovedMemberStays = "members: one that was removed stayed for who may need its vote",
         /// A lease's deadline passed while its revocation was in flight, so the leader did not propose an expiry.

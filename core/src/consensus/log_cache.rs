@@ -197,6 +197,19 @@ impl LogCache {
         self.at(index).filter(|entry| entry.term == term)
     }
 
+    /// Asserts that the entries are consecutive and counted, and that their terms never fall. Returns their number.
+    pub(super) fn verify(&self) -> usize {
+        let mut before = self.base;
+        let mut bytes = 0;
+        for entry in &self.entries {
+            assert!(entry.index == before.0.next() && entry.term >= before.1, "the log is in order");
+            before = (entry.index, entry.term);
+            bytes += entry.data.len() as u64;
+        }
+        assert_eq!(self.bytes, bytes, "the log's size is that of its entries");
+        self.entries.len()
+    }
+
     fn at(&self, index: LogIndex) -> Option<&Entry> {
         let position = index.0.checked_sub(self.base.0.0 + 1)?;
         self.entries.get(usize::try_from(position).ok()?)

@@ -10,6 +10,7 @@ mod conf_change;
 mod convert;
 mod directories;
 mod election;
+mod invariants;
 mod log_cache;
 mod outbox;
 mod proposing;

@@ -6,6 +6,7 @@
 //! about the log, so only the second rule applies to it.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use super::Outgoing;
 use crate::log::HardState;
@@ -137,6 +138,12 @@ impl Outbox {
         if let Some(state) = hard_state {
             self.record_hard_state(state);
         }
+    }
+
+    /// Asserts that each held message waits for one of `writes`, which the WAL will report as durable.
+    pub(super) fn verify(&self, writes: RangeInclusive<WriteId>) {
+        assert!(self.in_flight.iter().all(|it| writes.contains(&it.write)), "a message waits for an open write");
+        assert!(self.in_flight.iter().is_sorted_by_key(|it| (it.write, it.ready)), "Readies are written in order");
     }
 
     /// Records that the term and vote of `state` are durable.

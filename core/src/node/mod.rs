@@ -229,6 +229,16 @@ impl Node {
         }
     }
 
+    /// Asserts the invariants of the log's tail, the WAL, the leases and the watchers. Returns the items visited.
+    pub(crate) fn verify_parts(&self) -> usize {
+        if let Lifecycle::Serving(member) = &self.lifecycle { member.verify_parts() } else { 0 }
+    }
+
+    /// Asserts the invariants of the whole log and store. Returns the items visited.
+    pub(crate) fn verify_contents(&self) -> usize {
+        if let Lifecycle::Serving(member) = &self.lifecycle { member.verify_contents() } else { 0 }
+    }
+
     fn step_opening(&mut self, input: Input, out: &mut Outputs) {
         let Lifecycle::Opening(opening) = std::mem::replace(&mut self.lifecycle, Lifecycle::Terminated) else {
             unreachable!("only called while opening");

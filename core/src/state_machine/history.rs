@@ -251,10 +251,18 @@ impl History {
         self.digest
     }
 
-    /// Recomputes the digest from the records, and asserts that their order, count and size are consistent.
+    /// Recomputes the digest from the records.
     pub(crate) fn recompute_digest(&self) -> Digest {
-        let (mut digest, mut len, mut logical_bytes) = (Digest::default(), 0, 0);
-        let (mut before, mut saved, mut unexamined) = (Position::default(), 0, 0);
+        self.range(..).fold(Digest::default(), |digest, record| digest.with(record.with_contents(|it| it.digest())))
+    }
+
+    /// Asserts that the order, the count and the sizes of the records are consistent, and that their bases are kept.
+    pub(super) fn verify(&self) {
+        let mut len = 0;
+        let mut logical_bytes = 0;
+        let mut before = Position::default();
+        let mut saved = 0;
+        let mut unexamined = 0;
         let last = (!self.last.1.is_empty()).then_some((&self.last.0, &self.last.1));
         for (first, row) in self.rows.iter().chain(last) {
             assert!((1..=ROW).contains(&row.len()) && row[0].at() >= *first, "rows are neither empty nor too long");
@@ -263,7 +271,6 @@ impl History {
                 before = record.at();
                 len += 1;
                 logical_bytes += record.logical_bytes();
-                digest = digest.with(record.with_contents(|contents| contents.digest()));
                 saved += saved_bytes(record);
                 unexamined += self.unexamined_bytes_of(record, before);
             }
@@ -271,7 +278,6 @@ impl History {
         assert_eq!((self.len, self.logical_bytes), (len, logical_bytes), "number and size are those of the records");
         assert_eq!((self.saved_bytes, self.unexamined_bytes), (saved, unexamined), "so are the stored sizes");
         self.bases.verify(self.range(..), |at| self.base_at(at));
-        digest
     }
 }
 

@@ -5,6 +5,7 @@
 //! revision for subtrees whose keys were only updated since. The others are counted once and then cached.
 
 mod count_cache;
+mod invariants;
 mod scan;
 #[cfg(test)]
 mod tests;
@@ -220,26 +221,6 @@ impl Index {
         };
         *self = left;
         (separator, right)
-    }
-
-    /// Asserts the invariants of the tree, and calls `each` for all records in order.
-    pub fn verify<'a>(&'a self, width: Width, each: &mut impl FnMut(&'a Record)) {
-        let recomputed = match &self.node {
-            Node::Leaf(records) => {
-                records.iter().for_each(&mut *each);
-                Index::leaf(Items::clone(records))
-            }
-            Node::Branch(branch) => {
-                for child in &branch.children {
-                    // A tree is loaded with the default width, and its nodes split when they are written.
-                    assert!((width.min()..WIDTH_MAX).contains(&child.width()), "the index is balanced");
-                    child.verify(width, each);
-                }
-                Index::branch(Items::clone(&branch.separators), branch.children.clone())
-            }
-        };
-        assert_eq!(self.live, recomputed.live, "a subtree counts its live keys");
-        assert!(self.stable_since >= recomputed.stable_since, "a subtree knows of all creations and deletions");
     }
 }
 

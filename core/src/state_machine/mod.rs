@@ -14,6 +14,7 @@ pub(crate) mod hash;
 pub(crate) mod history;
 mod index;
 mod index_key;
+mod invariants;
 pub(crate) mod lease;
 pub(crate) mod members;
 pub(crate) mod mvcc;

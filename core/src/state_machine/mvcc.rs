@@ -6,6 +6,8 @@
 //! The sweep looks up each record's predecessor instead of clearing the history row by row. The state digest fixes
 //! which records an entry must remove, and those are scattered over the rows.
 
+mod invariants;
+
 use std::borrow::Cow;
 
 use bytes::Bytes;
@@ -442,16 +444,7 @@ impl Mvcc {
 
     /// Recomputes the digest from the contents, and asserts that the indexes and sizes are consistent.
     pub(crate) fn recompute_digest(&self) -> Digest {
-        let (mut last_key, mut bytes, mut key_bytes) = (None, 0, 0);
-        self.index.verify(self.index_width, &mut |record| {
-            assert!(last_key.replace(record.key()) < Some(record.key()), "the index is sorted");
-            let stored = self.history.get(record.at());
-            assert!(stored.is_some_and(|stored| stored.is_same(record)), "the index shares the history's records");
-            bytes += live_bytes(record);
-            key_bytes += live_key_bytes(record);
-        });
-        assert_eq!((self.live_bytes, self.live_key_bytes), (bytes, key_bytes), "the live sizes match the live records");
-        assert_eq!(self.dead_bytes, self.count_dead_bytes(), "the dead size matches the compacted tombstones");
+        self.verify_totals();
         self.history.recompute_digest().with(self.scalars_digest())
     }
 

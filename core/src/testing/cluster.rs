@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::disk::{self, IMMEDIATE, Journal, Unsynced};
+use super::invariants::InvariantPasses;
 use crate::api::{Caller, Request, Response, Status, read};
 use crate::effect::HashWork;
 use crate::encryption::{Encryption, Entropy, Keyring};
@@ -65,6 +66,7 @@ pub struct Cluster {
     busy_until: BTreeMap<(usize, String), u64>,
     /// What is durable on each disk, after [`Cluster::track_durability`].
     journals: BTreeMap<usize, Journal>,
+    passes: Vec<InvariantPasses>,
     configs: Vec<NodeConfig>,
     filter: Filter,
     inbox: VecDeque<(usize, Input)>,
@@ -113,6 +115,7 @@ impl Cluster {
             disks: vec![BTreeMap::new(); size],
             halted: vec![None; size],
             stopped: vec![false; size],
+            passes: vec![InvariantPasses::default(); size],
             notes: vec![Vec::new(); size],
             answers: BTreeMap::new(),
             writes: 0,
@@ -173,6 +176,7 @@ impl Cluster {
         self.disks.push(BTreeMap::new());
         self.halted.push(None);
         self.stopped.push(false);
+        self.passes.push(InvariantPasses::default());
         self.notes.push(Vec::new());
         self.held.push(false);
         self.full.push(false);
@@ -309,6 +313,7 @@ impl Cluster {
             journal.complete(*op, result.is_ok());
         }
         node.step(now, input, &mut out);
+        self.passes[at].after_step(node);
         Some(out)
     }
 

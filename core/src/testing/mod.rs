@@ -11,6 +11,8 @@ pub mod cluster;
 pub mod decoding;
 #[doc(hidden)]
 pub mod disk;
+#[doc(hidden)]
+pub mod invariants;
 
 /// Returns the size of a test: `quick`, or `thorough` under `.ci/run thorough`.
 #[cfg(any(test, feature = "testing"))]

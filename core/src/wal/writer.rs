@@ -5,6 +5,7 @@
 //! current one is durable, so the durable part is always a prefix of the WAL. A failed write or fsync is never retried.
 
 mod cut;
+mod invariants;
 mod opening;
 mod releasing;
 mod sealing;

@@ -125,6 +125,28 @@ impl Interests {
         self.interest(range).latest.get()
     }
 
+    /// Returns whether a watcher is listed as synced.
+    pub fn is_waiting(&self, watcher: &Watcher, key: WatcherKey) -> bool {
+        let own = entry(watcher, key);
+        let mut is_found = self.keys.get(watcher.range.start()).is_some_and(|it| it.synced.contains(&own));
+        self.spans.containing(watcher.range.start(), &mut |it| is_found |= it.synced.contains(&own));
+        is_found
+    }
+
+    /// Asserts that each range has a watcher. Returns the number of all watchers, and of the synced ones.
+    pub fn verify(&self) -> (usize, usize) {
+        let mut watchers = 0;
+        let mut synced = 0;
+        let mut count = |interest: &Interest| {
+            assert!(interest.watchers > 0, "a range without watchers is removed");
+            watchers += interest.watchers as usize;
+            synced += interest.synced.len();
+        };
+        self.keys.values().for_each(&mut count);
+        self.spans.verify(&mut count);
+        (watchers, synced)
+    }
+
     fn interest(&mut self, range: &KeyRange) -> &mut Interest {
         match Span::of(range) {
             None => self.keys.get_mut(range.start()),

@@ -34,6 +34,7 @@ mod budget;
 mod deliver;
 mod follow;
 mod interests;
+mod invariants;
 mod retained;
 mod round_robin;
 mod span;

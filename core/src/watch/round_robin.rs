@@ -27,6 +27,11 @@ impl<T: Ord + Copy> RoundRobin<T> {
         self.members.remove(&member);
     }
 
+    /// Returns whether `member` is in the set.
+    pub fn contains(&self, member: T) -> bool {
+        self.members.contains(&member)
+    }
+
     /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()

@@ -65,6 +65,11 @@ impl<T> SpanMap<T> {
         containing(&self.root, key, visit);
     }
 
+    /// Asserts that each node knows the height and the furthest end of its subtree, and calls `visit` for each value.
+    pub fn verify(&self, visit: &mut impl FnMut(&T)) {
+        self.root.iter().for_each(|root| root.verify(visit));
+    }
+
     /// Whether there is no span.
     #[cfg(test)]
     pub fn is_empty(&self) -> bool {
@@ -81,6 +86,15 @@ impl<T> Node<T> {
             reach = reach.max(&child.reach);
         }
         self.reach = reach.clone();
+    }
+
+    fn verify(&self, visit: &mut impl FnMut(&T)) {
+        let children = || [&self.left, &self.right].into_iter().flatten();
+        let reach = children().map(|child| &child.reach).chain([&self.span.end]).max();
+        assert_eq!(Some(&self.reach), reach, "a node knows the furthest end in its subtree");
+        assert_eq!(self.height, 1 + height(&self.left).max(height(&self.right)), "a node knows its height");
+        visit(&self.value);
+        children().for_each(|child| child.verify(visit));
     }
 }
 

@@ -1,4 +1,4 @@
-//! The `no-panic` checker: no input makes a member panic.
+//! The `no-panic` checker: no input makes a member panic, or breaks an invariant that its passes verify.
 
 // `no-panic` requires: 1 Encoding; 7 Corruption is never ignored
 // `no-panic` forbids: 1 Encoding
@@ -29,6 +29,7 @@ impl Checker for NoPanic {
             Task::Read => " while it executed a read",
             Task::Job => " in a background job",
             Task::Hash => " while it hashed",
+            Task::Verify => " at a broken invariant",
         };
         Err(finding!("{machine} panicked{when}: {message}").about(machine).crash(NAME, seen.at))
     }

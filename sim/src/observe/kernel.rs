@@ -59,6 +59,13 @@ pub enum KernelEvent<'a> {
     },
     /// A fault has ended that was on this machine itself, rather than on its links.
     FaultEnded(MachineId),
+    /// A member's transport has delivered the notice of its removal.
+    Dismissed {
+        /// The removed member's machine.
+        machine: MachineId,
+        /// The sender.
+        by: detcd_core::types::NodeId,
+    },
     /// The members, their links or the active faults have changed.
     ConditionsChanged {
         /// The conditions from now on.
@@ -213,6 +220,8 @@ pub enum Task {
     Hash,
     /// A background job.
     Job,
+    /// A pass that verifies the member's invariants.
+    Verify,
 }
 
 /// The true state of a machine.

@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use crate::consensus::Consensus;
 use crate::log::EntryKind;
 use crate::node::budget::Scan;
 use crate::node::context::NodeContext;
@@ -32,7 +33,7 @@ pub(crate) struct InFlight {
 }
 
 /// Running totals of the entries in flight. One step may admit tens of thousands, so it cannot walk them for each.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Totals {
     counted_keys: u64,
     kept_bytes: i64,
@@ -74,7 +75,7 @@ impl Totals {
 }
 
 /// The maximum of a queue of sizes, in amortized O(1). It holds the sizes that no later one exceeds.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Largest(VecDeque<u64>);
 
 impl Largest {
@@ -163,6 +164,20 @@ impl InFlight {
             self.totals.pop(&entry);
             self.entries.pop_front();
         }
+    }
+
+    /// Asserts that a leader knows each of its unapplied entries as it is in the log. Returns their number.
+    pub(crate) fn verify(&self, consensus: &Consensus) -> usize {
+        let mut totals = Totals::default();
+        for (index, admitted) in &self.entries {
+            totals.push(admitted);
+            let Some(entry) = consensus.entry(*index, self.term) else { continue };
+            let Ok(command) = Command::decode(entry.kind, &entry.data) else { continue };
+            let logged = (entry.data.len() as u64, command.revoked_lease(), Renewers::of(&command));
+            assert_eq!((admitted.data_bytes, admitted.revokes, admitted.renewers), logged, "it was admitted as it is");
+        }
+        assert_eq!(totals, self.totals, "the totals are those of the entries in flight");
+        self.entries.len()
     }
 
     /// Returns why a transaction with several scans would have to wait now, if it would.

@@ -9,6 +9,7 @@ mod frames;
 mod hashes;
 mod histories;
 mod identity;
+mod invariants;
 mod leadership_transfer;
 mod memory;
 pub(super) mod older_versions;

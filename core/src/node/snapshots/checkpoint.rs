@@ -116,6 +116,11 @@ impl Checkpoints {
         self.newest.iter().chain(self.pending_record.as_ref().map(|(_, meta)| meta)).chain(writing)
     }
 
+    /// Returns the applied index of the state that a restart would load.
+    pub(crate) fn newest_index(&self) -> LogIndex {
+        self.newest_index
+    }
+
     /// Returns whether a restart would load this file.
     pub(crate) fn is_newest(&self, file: &str) -> bool {
         self.newest.as_ref().is_some_and(|meta| checkpoint_name(meta.term, meta.index) == file)

@@ -84,7 +84,11 @@ impl Store {
         // A sole member that binds itself commits that again after any restart, so reads need not wait for an fsync.
         let binds_peers = command.binds_directories() && self.state.as_view().members().count() > 1;
         let changes_voters = entry.kind == EntryKind::ConfChange || binds_peers;
+        let was_syncing = log.is_syncing_commit();
         if changes_voters && !log.ensure_commit_durable(ctx, entry.index) {
+            if !was_syncing {
+                out.mark(Mark::ChangeWaitsForFsync);
+            }
             return false;
         }
         if !self.prepare_slice(ctx, command, out) {

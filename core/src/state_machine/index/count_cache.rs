@@ -36,6 +36,12 @@ impl CountCache {
         Some(cached as usize)
     }
 
+    /// Returns the cached revisions with their counts, the most recently inserted first.
+    pub fn iter(&self) -> impl Iterator<Item = (Revision, usize)> {
+        let entries = self.0.iter().map(|slot| slot.load(Relaxed)).take_while(|entry| *entry != 0);
+        entries.map(|entry| ((entry >> COUNT_BITS).cast_signed(), (entry % (1 << COUNT_BITS)) as usize))
+    }
+
     /// Returns the count at `revision`, calling `count` unless it is cached.
     pub fn get_or_insert(&self, revision: Revision, count: impl FnOnce() -> usize) -> usize {
         let Some(tag) = tag(revision) else { return count() };

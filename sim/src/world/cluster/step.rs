@@ -116,7 +116,16 @@ impl World<'_> {
             Err(payload) => self.run.report_panic(machine, Task::Step, &*payload),
         }
         self.outputs = out;
+        self.verify_invariants(machine);
         self.cluster.occupy(&mut self.run, machine);
+    }
+
+    fn verify_invariants(&mut self, machine: MachineId) {
+        let process = &mut self.cluster[machine].process;
+        let Some(node) = process.node.as_ref().and_then(|node| node.current()) else { return };
+        if let Err(payload) = catch_unwind(AssertUnwindSafe(|| process.passes.after_step(node))) {
+            self.run.report_panic(machine, Task::Verify, &*payload);
+        }
     }
 
     /// Reports a step to the checkers, and performs its effects. The simulation has one thread, so the view need not be

@@ -1,5 +1,6 @@
 //! A member's process: its incarnations, and its status in the current one.
 
+use detcd_core::testing::invariants::InvariantPasses;
 use detcd_core::types::{LogIndex, Revision};
 use detcd_core::{NodeStatus, Note, Phase, StoreView};
 
@@ -24,6 +25,7 @@ pub(in crate::world) struct Process {
     pub is_stopping: bool,
     /// Whether this incarnation has received an I/O error after which its disk has dropped data.
     pub has_disk_failed: bool,
+    pub passes: InvariantPasses,
 }
 
 impl Default for Process {
@@ -37,6 +39,7 @@ impl Default for Process {
             store: StoreSummary::default(),
             is_stopping: false,
             has_disk_failed: false,
+            passes: InvariantPasses::default(),
         }
     }
 }
