@@ -2,6 +2,7 @@
 //! starts.
 
 mod archive;
+mod regimes;
 mod rollout;
 mod script;
 mod sequence;

@@ -29,6 +29,50 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     specs
 }
 
+/// What the frequent faults of a regime aim at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Aim {
+    /// The leader, and each new one.
+    Leader,
+    /// A follower, which falls behind while it has clients.
+    Follower,
+    /// A write or an fsync in progress.
+    Write,
+    /// A request other than a plain read or write.
+    Request,
+    /// A branch that the members have not taken lately.
+    RareState,
+}
+
+/// Draws the templates of a regime. An outage is over before anybody notices, forces an election, or outlasts the
+/// members' longest waits.
+pub(crate) fn aimed(aim: Aim, draw: u64, election_timeout_ms: u64) -> Vec<FaultSpec> {
+    use FaultKind::{Crash, DiskStall, Isolate, OneWayCut, Pause, PowerLoss, Restart, SyncError, WriteError};
+    let timeouts = |min, max| Span::new(min * election_timeout_ms, max * election_timeout_ms);
+    let brief = Span::new(10, 200);
+    let outage = |n: u64, kinds: &[FaultKind], group, when, durations: &[Span]| FaultSpec {
+        when,
+        per_minute: Some(Span::new(15, 40)),
+        duration_ms: Some(one_of(nth(draw, 10 + n), durations)),
+        ..FaultSpec::new(one_of(nth(draw, n), kinds), FaultTarget::one_of(group))
+    };
+    let stalls = [Crash, Isolate, DiskStall, Pause];
+    let pair = |when| [0, 1].map(|n| outage(n, &stalls, Group::Any, Some(when), &[timeouts(1, 3), timeouts(6, 8)]));
+    Vec::from(match aim {
+        Aim::Leader => [
+            outage(0, &[Crash, Isolate, OneWayCut, Restart, Restart], Group::Leader, None, &[brief, timeouts(1, 3)]),
+            outage(1, &[Crash, Isolate], Group::Any, Some(When::Election), &[timeouts(1, 3), timeouts(2, 5)]),
+        ],
+        Aim::Follower => [0, 1].map(|n| outage(n, &[Isolate], Group::Follower, None, &[timeouts(1, 2)])),
+        Aim::Write => [
+            outage(0, &[Crash, PowerLoss], Group::Any, None, &[brief]),
+            outage(1, &[Crash, SyncError, SyncError, WriteError], Group::Any, None, &[brief]),
+        ],
+        Aim::Request => pair(When::Request),
+        Aim::RareState => pair(When::RareBranch),
+    })
+}
+
 /// Returns the kinds from which a swarm of this level draws. The faults of memory and of keys have odds of their own.
 /// No member has to survive a disk that ignores fsync, and a random `crash` includes the kills.
 fn kinds_of(level: Level) -> Vec<FaultKind> {

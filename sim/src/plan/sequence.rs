@@ -1,15 +1,17 @@
 //! Draws an operator's sequence: an installation, and then a few tasks.
 //!
-//! A task does one thing to some hosts, in turn or at once. The choices are independent and uniform, so no sequence is
-//! favoured for a fault that is known.
+//! A task does one thing to some hosts, in turn or at once. The choices are independent. A wipe is the most frequent
+//! task, because only an empty member has to decide how it starts.
 
 use crate::machine::MachineId;
 use crate::prng::{below, nth};
 use crate::scenario::sequence::{Act, HostStep, Layout, Setting};
 
 /// What a task does to a host that it has stopped, before it starts it again.
-const TASKS: [&[Act]; 7] = [
+const TASKS: [&[Act]; 9] = [
     &[],
+    &[Act::Wipe],
+    &[Act::Wipe],
     &[Act::Wipe],
     &[Act::RollBack],
     &[Act::Copy],

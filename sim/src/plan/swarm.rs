@@ -3,7 +3,9 @@
 //! The draws favour three or four members and a light, bursty load, because those reach the most rare branches per CPU
 //! second. Five members cost more than twice as much.
 
+use super::regimes::Regime;
 use super::short_runs::ShortRun;
+use crate::check::progress;
 use crate::faults::swarm::{self as swarm_faults, one_of};
 use crate::prng::{Choice, Prng, below, nth, permille};
 use crate::scenario::{
@@ -66,9 +68,7 @@ impl Scenario {
                 settled.archive = settled.archive.or_else(|| super::archive::of_swarm(prng));
             }
             if let Some(short_run) = short_run {
-                let keeps_length = focus.waits_for_timeouts() || self.releases.is_some();
-                let short_run = if keeps_length { short_run.at_full_length() } else { short_run };
-                short_run.apply(&mut settled);
+                settled.shorten(short_run, Regime::draw(prng, focus), focus, self);
             }
         }
         if let Some(operator) = settled.server.as_mut().and_then(|server| server.operator.as_mut())
@@ -84,6 +84,17 @@ impl Scenario {
             settled.state_defaults(self);
         }
         settled
+    }
+
+    /// Turns the run that the swarm has drawn for `written` into a short one.
+    fn shorten(&mut self, short_run: ShortRun, regime: Regime, focus: Focus, written: &Scenario) {
+        let keeps_length = focus.waits_for_timeouts() || regime.is_idle() || written.releases.is_some();
+        let short_run = if keeps_length { short_run.at_full_length() } else { short_run };
+        short_run.apply(self);
+        regime.apply(self, written);
+        if let (Focus::LongPartition | Focus::FullDisks, Some(load)) = (focus, &mut self.workload) {
+            load.ops_per_second = Span::fixed(progress::OPS_PER_SECOND_MIN);
+        }
     }
 
     /// Writes out the defaults of `written` that `[only]` would change. With that section they are those of 0.4.0, so
@@ -167,7 +178,7 @@ impl Scenario {
 
 /// What a swarm run concentrates on. Some features meet too rarely if every section is drawn independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Focus {
+pub(super) enum Focus {
     /// All sections are independent.
     Nothing,
     /// A small cluster, in which every voter counts, changes its members often under a light load. Faults aim at the
@@ -198,13 +209,13 @@ enum Focus {
 impl Focus {
     fn draw(prng: Prng, nodes: u64) -> Focus {
         match below(prng.choose(Choice::SwarmFocus, []), 14) {
-            10 | 11 if nodes >= 3 => Focus::NewDirectories,
+            10 if nodes >= 3 => Focus::NewDirectories,
             12 if nodes >= 3 => Focus::LongPartition,
             13 if nodes >= 3 => Focus::LateStart,
-            2 if nodes >= 3 => Focus::Snapshots,
+            2 | 11 if nodes >= 3 => Focus::Snapshots,
             10..=13 => Focus::Reconfiguration,
             0..=1 if nodes <= 4 => Focus::Reconfiguration,
-            4 | 5 | 9 if nodes == 1 => Focus::Growth,
+            3..=6 | 9 if nodes == 1 => Focus::Growth,
             7 | 8 if nodes == 2 => Focus::Replacement,
             3..=4 if nodes <= 4 => Focus::QuorumFlips,
             8 if nodes >= 3 => Focus::Snapshots,
@@ -294,10 +305,10 @@ impl Focus {
     /// Draws a shortage of memory for some of the runs that have many snapshots or learners.
     fn memory_limit(self, draw: u64) -> Option<FaultSpec> {
         match self {
-            Focus::Snapshots if permille(draw, 400) => Some(swarm_faults::tight_memory(nth(draw, 0))),
-            Focus::Snapshots if permille(nth(draw, 1), 500) => Some(swarm_faults::low_leader()),
+            Focus::Snapshots if permille(draw, 300) => Some(swarm_faults::tight_memory(nth(draw, 0))),
+            Focus::Snapshots if permille(nth(draw, 1), 700) => Some(swarm_faults::low_leader()),
             Focus::Nothing if permille(draw, 100) => Some(swarm_faults::tight_memory(nth(draw, 0))),
-            Focus::Reconfiguration | Focus::Growth | Focus::Replacement if permille(draw, 200) => {
+            Focus::Reconfiguration | Focus::Growth | Focus::Replacement if permille(draw, 350) => {
                 Some(swarm_faults::small_followers(nth(draw, 0)))
             }
             _ => None,

@@ -32,8 +32,7 @@ pub enum When {
     Repair,
     /// A member has installed a snapshot.
     Snapshot,
-    /// A member reaches a coverage mark for the first time in the run, for example by overwriting its log or by
-    /// installing a snapshot.
+    /// A member reaches a coverage mark that none has reached for half a second, for example by cutting a torn tail.
     RareBranch,
     /// The program has a watch.
     Watch,
@@ -43,6 +42,8 @@ pub enum When {
     LockHolder,
     /// The program waits in the queue of a lock or an election.
     LockWaiter,
+    /// A member receives a request other than a range, a put, a deletion, a transaction or a keepalive.
+    Request,
 }
 
 impl When {

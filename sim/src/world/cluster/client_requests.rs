@@ -53,6 +53,7 @@ impl World<'_> {
         self.run.record.fact(|facts| facts.io.push(Io::Called(call, op)));
         let applied = self.cluster[machine].process.status.applied;
         self.run.observe(Observation::Asks { caller: &caller, what: CallerRequest::Call { op, applied } });
+        self.aim_at_request(machine, &request);
         if self.reads_unconfirmed(machine, call, &caller, &request) {
             return;
         }

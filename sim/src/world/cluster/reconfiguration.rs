@@ -11,6 +11,7 @@ use crate::faults::swarm::one_of;
 use crate::history::MS;
 use crate::machine::MachineId;
 use crate::mark::Mark;
+use crate::observe::KernelEvent;
 use crate::prng::{Domain, below, nth, permille};
 use crate::scenario::When;
 use crate::tag;
@@ -184,6 +185,7 @@ impl World<'_> {
         if self.cluster[machine].is_up() && !self.cluster.network.is_cut(by, machine) {
             self.run.begin(tag::REMOVED, Some(machine));
             let by = self.cluster.members.on(by);
+            self.run.report(KernelEvent::Dismissed { machine, by });
             self.step(machine, Input::Removed { by });
         }
     }

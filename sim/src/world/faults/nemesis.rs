@@ -12,7 +12,7 @@ use crate::plan::Plan;
 use crate::prng::{below, nth};
 use crate::scenario::kinds::Victim;
 use crate::scenario::{FaultKind, FaultSpec, Variant};
-use crate::sorted::{SortedMap, SortedSet};
+use crate::sorted::SortedMap;
 use crate::tag;
 use crate::world::World;
 use crate::world::cluster::Cluster;
@@ -27,8 +27,8 @@ pub(in crate::world) struct Nemesis {
     kept_down: SortedMap<usize, Vec<MachineId>>,
     /// The crashes that wait for a disk operation of their target.
     pub(super) delayed: SortedMap<usize, Strike>,
-    /// The coverage marks that members have reached, for `when = "rare-branch"`.
-    pub(super) marks_seen: SortedSet<&'static str>,
+    /// When a member last reached each coverage mark, for `when = "rare-branch"`.
+    pub(super) marks_seen: SortedMap<&'static str, u64>,
 }
 
 impl Nemesis {

@@ -18,6 +18,7 @@ use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{CallerRequest, LockEvent, Observation};
 use crate::prng::{Domain, below};
+use crate::scenario::When;
 use crate::tag;
 use crate::world::World;
 use crate::world::clients::watch_state::CREDIT_BYTES;
@@ -100,6 +101,7 @@ impl World<'_> {
         if !self.cluster[machine].is_up() {
             return self.reply_to_lock_worker(machine, number, worker, LockServiceReply::Refused);
         }
+        self.aim_at(When::Request, machine);
         let mut talk = ConversationState::new(worker, asked);
         let State::Held(held) = &mut talk.state else { unreachable!("it is new") };
         let ask = held.begin();
