@@ -15,6 +15,7 @@ use detcd_scenarios::size::{Shrunk, Size};
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_scenarios::zoo::hunt::{Hunt, HuntResult, shrink};
 use detcd_scenarios::zoo::manual;
+use detcd_scenarios::zoo::measure::Funnel;
 use detcd_scenarios::zoo::planted_bug::{Level, PlantedBug, SCENARIOS, SERVER_SCENARIOS};
 use detcd_scenarios::zoo::resume::{ResumeState, key};
 use detcd_scenarios::zoo::table::{CLEAN, Line, head};
@@ -60,6 +61,9 @@ struct Cli {
     /// Write each bug's result into docs/reference/planted-bugs.md
     #[arg(long, conflicts_with_all = ["patch", "scenario"])]
     table: bool,
+    /// Do not stop at a failure, and count the seeds that reach the bug's lines, differ from the unpatched code, and fail
+    #[arg(long, conflicts_with_all = ["resume", "shrink", "table", "jobs"])]
+    measure: bool,
     /// Print one line of JSON for each bug
     #[arg(long)]
     json: bool,
@@ -101,7 +105,7 @@ fn zoo(cli: &Cli) -> Result<bool, UsageError> {
     let slug_width = selected.iter().map(|(_, plant)| plant.slug.len()).max().unwrap_or(0).max(CLEAN.len());
     let mut done = ResumeState::begin(&tree.state_file(), cli.resume).map_err(UsageError)?;
     let mut report = Report { cli, workspace: &workspace, planted: &planted, slug_width, lines: Vec::new() };
-    if !cli.json {
+    if !cli.json && !cli.measure {
         print(&head(slug_width))?;
     }
     for level in Level::ALL {
@@ -113,6 +117,10 @@ fn zoo(cli: &Cli) -> Result<bool, UsageError> {
         let tree = if level == Level::Server { tree.at_server_level() } else { tree };
         let digest = tree.digest().map_err(UsageError)?;
         let mut zoo = Zoo { cli, level, tree, digest, planted: &planted, switched: None };
+        if cli.measure {
+            plants.into_iter().flatten().try_for_each(|plant| zoo.measure(plant, slug_width))?;
+            continue;
+        }
         for plant in plants.into_iter().chain([None]) {
             report.add(zoo.line(plant, &mut done)?)?;
         }
@@ -183,6 +191,28 @@ impl Zoo<'_> {
         Ok(line)
     }
 
+    /// Prints how far a bug comes in each of its scenarios.
+    fn measure(&mut self, plant: &PlantedBug, slug_width: usize) -> Result<(), UsageError> {
+        let failed = |error| UsageError(format!("{}: {error}", plant.slug));
+        let patched = self.build(Some(plant)).map_err(failed)?;
+        if self.switched.iter().flatten().any(|switched| !switched.contains(&plant.slug)) {
+            return Err(failed("--measure needs a patch that changes only functions".into()));
+        }
+        let clean = self.tree.select(CLEAN).map_err(failed)?;
+        for scenario in self.scenarios(Some(plant)) {
+            let hunt = Hunt { scenario: scenario.into(), ..self.new_hunt(false) };
+            let out = self.tree.failures(&plant.slug);
+            let funnel = Funnel::measure(&plant.slug, &hunt, [&patched, &clean], &out).map_err(failed)?;
+            print(&if self.cli.json { serde_json::json!(funnel).to_string() } else { funnel.text(slug_width) })?;
+        }
+        Ok(())
+    }
+
+    fn new_hunt(&self, until_first: bool) -> Hunt {
+        let seed = self.cli.seed.unwrap_or_else(fresh_seed);
+        Hunt { scenario: String::new(), seconds: self.cli.seconds, until_first, seed, jobs: self.cli.jobs }
+    }
+
     /// Returns the programs with a bug, or without any.
     fn build(&mut self, plant: Option<&PlantedBug>) -> Result<Binaries, String> {
         let switched = self.switched.get_or_insert_with(|| {
@@ -216,13 +246,7 @@ impl Zoo<'_> {
     /// Searches one scenario after another, until a run fails.
     fn hunt(&self, slug: &str, plant: Option<&PlantedBug>, binaries: &Binaries) -> Result<HuntResult, String> {
         let unpatched = if plant.is_some() { Some(self.tree.select(CLEAN)?) } else { None };
-        let mut hunt = Hunt {
-            scenario: String::new(),
-            seconds: self.cli.seconds,
-            until_first: plant.is_some(),
-            seed: self.cli.seed.unwrap_or_else(fresh_seed),
-            jobs: self.cli.jobs,
-        };
+        let mut hunt = self.new_hunt(plant.is_some());
         let mut catch = HuntResult { cpu_ms: Some(0), ..HuntResult::default() };
         for scenario in self.scenarios(plant) {
             hunt.scenario = scenario.to_string();

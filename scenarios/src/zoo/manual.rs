@@ -61,6 +61,37 @@ mod tests {
         assert_eq!(updated, Some(page("| `a` | 1 |\n| `b` | `swarm` | **missed** | 9 | 1.2 |\n")));
     }
 
+    fn is_caught(row: &str) -> bool {
+        !row.contains("**")
+    }
+
+    /// Returns the Markdown files below `path`, but not the table.
+    fn pages(path: &Path) -> Vec<String> {
+        match path.read_dir() {
+            Ok(entries) => entries.flat_map(|entry| pages(&entry.expect("it is listed").path())).collect(),
+            Err(_) if path.ends_with(PAGE) || path.extension().is_none_or(|extension| extension != "md") => Vec::new(),
+            Err(_) => vec![std::fs::read_to_string(path).expect("a page is text")],
+        }
+    }
+
+    #[test]
+    fn the_manual_names_no_bug_that_was_missed() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let manual = ["README.md", "docs"].map(|path| pages(&root.join(path))).concat().concat();
+        let page = doc_tables::read(PAGE);
+        let named = Vec::from_iter(rows(&page).into_iter().filter(|(slug, _)| manual.contains(slug)));
+        assert!(named.iter().any(|(slug, _)| *slug == "torn-tail-unbootable"), "the tour names it");
+        assert_eq!(Vec::from_iter(named.iter().filter(|(_, row)| !is_caught(row))), [] as [&(&str, String); 0]);
+    }
+
+    #[test]
+    fn the_readme_states_the_total() {
+        let page = doc_tables::read(PAGE);
+        let rows = rows(&page);
+        let total = format!("{} of {} planted bugs", rows.values().filter(|row| is_caught(row)).count(), rows.len());
+        assert!(doc_tables::read("README.md").contains(&total), "README.md should say: {total}");
+    }
+
     #[test]
     fn every_planted_bug_has_been_hunted() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

@@ -4,6 +4,8 @@
 
 pub mod hunt;
 pub mod manual;
+#[doc(hidden)]
+pub mod measure;
 pub mod patch;
 pub mod planted_bug;
 pub mod raft_source;

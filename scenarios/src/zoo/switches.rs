@@ -16,7 +16,20 @@ pub(crate) fn planted_bug() -> &'static str {
     });
     &SLUG
 }
+
+pub(crate) fn planted_bug_reached() {
+    static REPORT: std::sync::Once = std::sync::Once::new();
+    REPORT.call_once(|| {
+        if std::env::var_os("DETCD_ZOO_PROBE").is_some() {
+            eprintln!("the planted bug was reached");
+        }
+    });
+}
 "#;
+
+/// With this environment variable, a program prints the line when it first reaches a statement that its bug changes.
+pub(super) const PROBE_VARIABLE: &str = "DETCD_ZOO_PROBE";
+pub(super) const PROBE_LINE: &str = "the planted bug was reached";
 
 /// A line outside all functions, or a whole function.
 #[derive(Debug, PartialEq, Eq)]
@@ -87,7 +100,7 @@ fn edits(original: &str, patched: &str) -> Option<Vec<(usize, Edit)>> {
         match old.next_if(|(_, old)| old.head == new.head) {
             Some((position, old)) => {
                 if old.body != new.body {
-                    edits.push((position, Edit::Body(new.body?.join("\n"))));
+                    edits.push((position, Edit::Body(with_probe(old.body?, new.body?))));
                 }
                 next = position + 1;
             }
@@ -96,6 +109,24 @@ fn edits(original: &str, patched: &str) -> Option<Vec<(usize, Edit)>> {
         }
     }
     old.next().is_none().then_some(edits)
+}
+
+/// Returns the `new` body with a probe after the last statement that precedes its first change on every path.
+fn with_probe(old: &[&str], new: &[&str]) -> String {
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let changed = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+    let mut depth = [old, new].iter().filter_map(|body| body.get(changed)).map(|line| indent(line)).max().unwrap_or(0);
+    let statement = new[..changed].iter().rposition(|line| {
+        let code = line.trim_start();
+        if code.is_empty() || code.starts_with("//") || indent(line) > depth {
+            return false;
+        }
+        let is_outer = indent(line) < std::mem::replace(&mut depth, indent(line));
+        let opens_block = ["if ", "} else", "for ", "while "].iter().any(|word| code.starts_with(word));
+        is_outer && opens_block && code.ends_with('{') || code.ends_with(';')
+    });
+    let (before, after) = new.split_at(statement.map_or(0, |at| at + 1));
+    [before, &["crate::planted_bug_reached();"], after].concat().join("\n")
 }
 
 /// The edits of all bugs that have a switch.

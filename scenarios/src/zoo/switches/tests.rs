@@ -98,3 +98,16 @@ fn a_bug_that_does_not_compile_is_blamed_and_can_be_removed() {
     switches.remove("stale");
     compile(&switches.generate(read), directory.path()).expect("it compiles");
 }
+
+#[test]
+fn the_probe_stands_in_the_branch_of_the_first_change() {
+    let old = ["let a = 1;", "if a > 0 {", "    one();", "    two();", "}", "last()"];
+    let lines_before_probe = |at: usize| {
+        let mut new = old;
+        new[at] = if old[at].starts_with(' ') { "    other();" } else { "other();" };
+        with_probe(&old, &new).lines().position(|line| line.contains("planted_bug_reached"))
+    };
+    assert_eq!([0, 2, 3].map(lines_before_probe), [0, 2, 3].map(Some));
+    assert_eq!(lines_before_probe(5), Some(1), "the branch before it may not be taken");
+    assert!(SELECTOR.contains(PROBE_VARIABLE) && SELECTOR.contains(PROBE_LINE));
+}
