@@ -95,7 +95,7 @@ impl CheckReport {
                     MemberList(_) | Status(_) => self.skip("answers about members"),
                     _ if self.by_key.is_some() => self.skip("answers about leases and maintenance"),
                     Response::LeaseTimeToLive(_) if self.dialect.has(Difference::LeaseKeysHaveNoRevision) => {
-                        self.skip("answers about a lease's TTL, for their keys");
+                        self.skip("answers about a lease's TTL, for missing keys");
                     }
                     _ => {}
                 }

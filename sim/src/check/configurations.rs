@@ -49,6 +49,11 @@ impl Configurations {
         self.since.last_key_value().map(|(since, conf)| (*since, conf))
     }
 
+    /// Returns the configuration after the entry at `index`, as far as members have reported.
+    pub fn at(&self, index: LogIndex) -> Option<&ConfState> {
+        self.since.range(..=index).next_back().map(|(_, conf)| conf)
+    }
+
     /// Returns the configurations that took effect at `index` or later.
     pub fn since(&self, index: LogIndex) -> impl Iterator<Item = &ConfState> {
         self.since.range(index..).map(|(_, conf)| conf)

@@ -32,8 +32,8 @@ pub const DIFFERENCES: &[(Difference, Option<Version>, &str)] = &[
     (Difference::KeysOnlyHasLeases, Some([3, 7, 0]),
         "A `keys_only` read has the keys' lease IDs."),
     (Difference::LeaseKeysHaveNoRevision, None,
-        "The keys in a `LeaseTimeToLive` response are the leader's, and its header is the member's. They are counted \
-         as not checked."),
+        "The keys in a `LeaseTimeToLive` response are the leader's, and its header is the member's. A key that \
+         they lack is counted as not checked."),
 ];
 
 impl Dialect {

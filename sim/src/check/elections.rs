@@ -16,6 +16,7 @@
 //!   again. Its terms start over.
 //! * The majority is taken in the configuration that the leader has applied by then (thesis 4.1, in the variant where a
 //!   change takes effect when it is applied).
+//! * A member starts no election while it knows of a committed membership change that it has not applied (etcd #7280).
 //! * It is legal for a candidate to learn of its victory late, after a newer term has begun elsewhere.
 
 // `elections` forbids: 1.4 One change at a time; 7 Ordering
@@ -239,6 +240,23 @@ impl ElectionsCheck {
     }
 }
 
+/// Checks that a member that has just stopped following had applied the configuration at its commit index.
+fn check_campaign(cluster: &ClusterModel, machine: MachineId, notes: &[Note]) -> Result<(), Finding> {
+    let member = &cluster[machine];
+    if !member.has_status || member.status.role == Role::Follower || member.status_before.role != Role::Follower {
+        return Ok(());
+    }
+    let is_campaign = |note: &Note| matches!(note, Note::Role { role, .. } if *role != Role::Follower);
+    let applied = member.confs_at(notes).find(|(note, _)| is_campaign(note));
+    match applied.zip(cluster.configurations.at(member.status.commit)) {
+        Some(((_, applied), committed)) if applied.voters != committed.voters => {
+            Err(finding!("{machine} campaigns")
+                .although(Source::Log, "it has not applied a committed membership change"))
+        }
+        _ => Ok(()),
+    }
+}
+
 impl ModelChecker for ElectionsCheck {
     fn name(&self) -> &'static str {
         NAME
@@ -257,6 +275,7 @@ impl ModelChecker for ElectionsCheck {
             Observation::Stepped { machine, notes, .. } => {
                 self.members[machine].is_emptied &= !cluster.binds;
                 let checked = self.stepped(machine, notes.all(), &cluster[machine]);
+                let checked = checked.and_then(|()| check_campaign(cluster, machine, notes.all()));
                 checked.map_err(|finding| finding.safety(NAME, seen.at))
             }
             Observation::Crashed { machine } | Observation::Opened { machine } => {

@@ -100,7 +100,8 @@ excuses! {
     /// A snapshot that the quorum needs may wait for bandwidth.
     Excuses SnapshotWaitsForBandwidth = "progress: bandwidth",
 
-    /// The strict check may refuse a change if a voter lagged, or a clock may have jumped, while it was pending.
+    /// The strict check may refuse a change if a voter lagged, a learner had reported a shortage of memory, or a clock
+    /// may have jumped, while it was pending.
     Excuses StrictCheckRefuses = "reconfiguration: strict check",
 
     /// `--force-new-cluster` may refuse a disk that was ever corrupted, and a member that has no data yet, is too old,
@@ -135,7 +136,8 @@ excuses! {
 
     /// A member that has seen a simple token may use both election timeouts of its shutdown to report it.
     Skips ShutdownWithToken = "timers: token report",
-    /// A stopping leader need not transfer its leadership while any voter lacks a part of its log.
+    /// A stopping leader need not transfer its leadership while any voter lacks a part of its log, or in the last
+    /// two heartbeat intervals of its election timeout, when Raft has given up its first attempt.
     Skips NoSuccessor = "timers: no successor",
 
     /// The number of scanned keys, and the slices of a deletion, are those that members report. Other work is not

@@ -92,7 +92,26 @@ impl Checker for Hashes {
 
 #[cfg(test)]
 mod tests {
+    use detcd_core::proto::etcdserverpb::HashKvRequest;
+
     use super::*;
+    use crate::check::observations::{answered, header, invoke, judge};
+
+    #[test]
+    fn the_hashes_of_an_old_etcd_are_compared_by_the_revision_of_the_request_or_the_header() {
+        let passes = |second: Revision| {
+            let config = CheckConfig { dialect: Dialect::of("3.5.17"), ..CheckConfig::new(3) };
+            let verdict = judge(Hashes::new(&config), |run| {
+                for (op, revision, hash) in [(1, 5, 1), (2, second, 2)] {
+                    let response = HashKvResponse { header: header(1, 5), hash, ..Default::default() };
+                    run.history(&invoke(op, 1, Request::HashKv(HashKvRequest { revision })));
+                    run.history(&answered(op, Response::HashKv(response)));
+                }
+            });
+            verdict.is_ok()
+        };
+        assert_eq!([4, 5, 0].map(passes), [true, false, false]);
+    }
 
     #[test]
     fn one_history_has_one_hash() {

@@ -224,6 +224,26 @@ mod tests {
         assert_eq!(violation(6, 11, false).as_deref(), Some(expected));
     }
 
+    #[test]
+    fn two_wakeups_add_to_the_budget_and_only_a_member_that_is_not_ready_has_none() {
+        let passes = |took_ms: u64, readiness: Readiness| {
+            let verdict = judge(Latency::default(), |run| {
+                run.status(M1).readiness = Readiness::CatchingUp;
+                run.lead(M1, 1).status(M1).readiness = readiness;
+                run.lead(M1, 2);
+                for number in 0..100 {
+                    run.at_ms(100 * number).call(M1, &Request::Put(Default::default()));
+                    run.kernel(KernelEvent::Delayed(Delay::Wakeup, 5 * MS));
+                    run.at_ms(100 * number + took_ms).answer(M1, None);
+                }
+            });
+            verdict.is_ok()
+        };
+        assert!(passes(10, Readiness::Ready));
+        assert!(!passes(11, Readiness::Ready));
+        assert!(passes(11, Readiness::CatchingUp));
+    }
+
     /// A put arrives every `gap_us`, and is answered when `backlog` more have arrived. Its budget is 6 ms.
     fn is_excused(gap_us: u64, backlog: u64) -> bool {
         let mut checker = Latency::default();

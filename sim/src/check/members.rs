@@ -10,23 +10,27 @@
 //!   Raft, but is listed as a voter.
 //! * A directory that was once bound is unbound only if its disk was wiped: nothing displaces a running member.
 //! * A removed member does not exit before one of the remaining voters has applied its removal. Until then, they may
-//!   need its vote.
+//!   need its vote. It has also heard from a majority of the other voters since they applied it, or from one if it has
+//!   waited (`docs/reference/differences.md`).
 //!
 //! [`super::reconfiguration`] reports a change that risks the quorum under this checker's name, too.
 
 // `members` forbids: 1.4 IDs; 1.4 One change at a time; 1.4 Promote; 1.4 --strict-reconfig-check
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_core::log::ConfState;
+use detcd_core::time::nanos;
 use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{HaltReason, StoreView};
 
 use super::cluster_model::ClusterModel;
 use super::configurations::show;
+use super::detail::Detail;
 use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use crate::history::Nanos;
 use crate::machine::MachineId;
-use crate::observe::{KernelEvent, Observation, Observed};
+use crate::observe::{HostState, IoEvent, KernelEvent, Observation, Observed};
 
 /// The checker's name.
 pub const NAME: &str = "members";
@@ -43,6 +47,16 @@ pub struct MembersAgreeCheck {
     released: BTreeSet<NodeId>,
     /// The members that any applied state has bound to a directory.
     bound: BTreeSet<NodeId>,
+    removals: BTreeMap<NodeId, Removal>,
+    has_clock_steps: bool,
+}
+
+#[derive(Debug, Default)]
+struct Removal {
+    first_applied_at: Nanos,
+    applied_by: BTreeSet<NodeId>,
+    /// The members from which the removed one has received a frame outside Raft after they applied it.
+    confirmed_by: BTreeSet<NodeId>,
 }
 
 impl Default for MembersAgree {
@@ -52,17 +66,32 @@ impl Default for MembersAgree {
 }
 
 impl FromConfig for MembersAgreeCheck {
-    fn new(_: &CheckConfig) -> MembersAgreeCheck {
-        MembersAgreeCheck { released: BTreeSet::new(), bound: BTreeSet::new() }
+    fn new(config: &CheckConfig) -> MembersAgreeCheck {
+        MembersAgreeCheck {
+            released: BTreeSet::new(),
+            bound: BTreeSet::new(),
+            removals: BTreeMap::new(),
+            has_clock_steps: config.clock_steps > 0,
+        }
     }
 }
 
 impl MembersAgreeCheck {
-    fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId, view: &StoreView) -> Result<(), Finding> {
+    fn stepped(
+        &mut self,
+        now: Nanos,
+        cluster: &ClusterModel,
+        machine: MachineId,
+        view: &StoreView,
+    ) -> Result<(), Finding> {
         check_changes(cluster)?;
         let (own, confs) = (cluster[machine].id, cluster[machine].applied_confs());
         if confs.iter().any(|conf| conf.voters.contains(&own)) {
             self.released.extend(cluster.ids.ids().filter(|other| *other != own && view.has_removed(*other)));
+        }
+        for removed in cluster.ids.ids().filter(|id| view.has_removed(*id)) {
+            let first = || Removal { first_applied_at: now, ..Removal::default() };
+            self.removals.entry(removed).or_insert_with(first).applied_by.extend((own != removed).then_some(own));
         }
         self.check_unbinding(cluster)?;
         let Some(conf) = cluster[machine].applied_lists().last().filter(|conf| !conf.voters.is_empty()) else {
@@ -86,15 +115,33 @@ impl MembersAgreeCheck {
     }
 
     /// Checks that a removed member, whose store is `view`, may exit.
-    fn check_exit(&self, cluster: &ClusterModel, machine: MachineId, view: &StoreView) -> Result<(), Finding> {
+    fn check_exit(
+        &self,
+        now: Nanos,
+        cluster: &ClusterModel,
+        host: &HostState<'_>,
+        view: &StoreView,
+    ) -> Result<(), Finding> {
+        let machine = host.machine;
+        let own = cluster[machine].id;
         let Some((_, newest)) = cluster.configurations.newest() else { return Ok(()) };
         // One that lags so far that it does not know all members is not needed for a quorum.
         let knows = |id: &NodeId| view.members().any(|member| member.id == id.0);
         let is_current = view.applied() > LogIndex(0) && newest.voters.iter().chain(&newest.learners).all(knows);
-        if is_current && !self.released.contains(&cluster[machine].id) {
-            return Err(finding!("{machine} exited before any voter had applied its removal"));
+        if !is_current {
+            return Ok(());
         }
-        Ok(())
+        let (true, Some(removal)) = (self.released.contains(&own), self.removals.get(&own)) else {
+            return Err(finding!("{machine} exited before any voter had applied its removal"));
+        };
+        let conf = view.conf_state();
+        let others = conf.voters.iter().filter(|id| **id != own).count();
+        let heard = removal.confirmed_by.iter().filter(|id| !conf.learners.contains(id)).count();
+        let has_waited = self.has_clock_steps || now - removal.first_applied_at >= nanos(host.config.election_timeout);
+        if heard > others / 2 || heard > 0 && has_waited {
+            return Ok(());
+        }
+        Err(finding!("{machine} exited when it had heard from {heard} of {others} voters that had applied its removal"))
     }
 }
 
@@ -124,7 +171,7 @@ impl ModelChecker for MembersAgreeCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::STATES.and(Interest::KERNEL)
+        Interest::STATES.and(Interest::KERNEL).with(&[Detail::Frame])
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
@@ -136,12 +183,21 @@ impl ModelChecker for MembersAgreeCheck {
         }
         let checked = match seen.what {
             Observation::Stepped { machine, view, .. } if !cluster[machine].applied_confs().is_empty() => {
-                self.stepped(cluster, machine, view)
+                self.stepped(seen.at, cluster, machine, view)
             }
             Observation::Kernel(KernelEvent::Exits { host, reason: Some(HaltReason::Removed) })
                 if cluster[host.machine].is_removed =>
             {
-                host.view.as_ref().map_or(Ok(()), |view| self.check_exit(cluster, host.machine, view))
+                host.view.as_ref().map_or(Ok(()), |view| self.check_exit(seen.at, cluster, host, view))
+            }
+            Observation::Io { machine, event: IoEvent::ReceivedOther { from } }
+            | Observation::Kernel(KernelEvent::Dismissed { machine, by: from }) => {
+                if let Some(removal) = self.removals.get_mut(&cluster[machine].id)
+                    && removal.applied_by.contains(&from)
+                {
+                    removal.confirmed_by.insert(from);
+                }
+                Ok(())
             }
             _ => Ok(()),
         };

@@ -85,6 +85,7 @@ mod responses;
 pub mod revisions;
 #[doc(hidden)]
 pub mod serializability;
+mod server_excuses;
 mod standalone;
 #[doc(hidden)]
 pub mod storage;
@@ -116,6 +117,8 @@ pub use finding::{Expectation, Finding, Source, Subject, Topic};
 pub use interest::{Interest, Kind};
 pub use model::{KeyRange, has_effect};
 pub use serializability::{header_revision, is_linearizable};
+#[doc(hidden)]
+pub use server_excuses::ServerExcuse;
 use standalone::{FromConfig, ModelChecker, Standalone};
 pub(crate) use suite::Suite;
 

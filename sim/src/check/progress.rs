@@ -38,7 +38,7 @@ use crate::sorted::SortedMap;
 const NAME: &str = "progress";
 
 /// Below this many operations a second, among them puts, there may be nothing to commit.
-const OPS_PER_SECOND_MIN: u64 = 20;
+pub(crate) const OPS_PER_SECOND_MIN: u64 = 20;
 /// With a lower weight of puts in the mix, there may be nothing to commit.
 const PUT_WEIGHT_MIN: u64 = 8;
 

@@ -3,6 +3,7 @@
 //! A broken rule is reported when the message is sent, long before it would cost a write or an election.
 //! * A candidate asks for votes with the true end of its log. A vote or pre-vote is granted only to a request whose log
 //!   is at least as up to date. It is refused only if it is not, or if the term is not new (Raft, section 5.4.1).
+//! * A follower refuses a voter's pre-vote of an older term, and so tells it the newer one (etcd #8501).
 //! * A member raises its term for a campaign only after a quorum has granted pre-votes, or when the leader has handed
 //!   over to it (thesis, sections 9.6 and 3.10).
 //! * An append continues the leader's log, and has at most `append_bytes_max` of data unless it has only one entry. It
@@ -55,6 +56,7 @@ struct Step {
     response_from: Option<NodeId>,
     is_handed_over: bool,
     owes_heartbeat_response: bool,
+    owes_refusal: bool,
     has_sent_heartbeat: bool,
 }
 
@@ -88,6 +90,10 @@ impl Member {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
                 let is_pre_vote = message.kind == MessageType::MsgRequestPreVote;
                 let is_up_to_date = (message.log_term, message.index) >= (model.log_end.1, model.log_end.0);
+                // The refusal would wait for an fsync in progress.
+                let is_idle = self.tenure.has_answered && model.status.durable == model.status.last;
+                let is_voter = model.conf().voters.contains(&from) && model.counts(from, message.directory);
+                self.step.owes_refusal = is_pre_vote && term < own_term && is_idle && is_voter;
                 if is_up_to_date && term >= own_term {
                     justify(term, Response::Grant { is_pre_vote });
                 }
@@ -153,6 +159,7 @@ impl Member {
             MessageType::MsgAppend => return check_append(cluster, model, message),
             MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
                 let is_pre_vote = message.kind == MessageType::MsgRequestPreVoteResponse;
+                self.step.owes_refusal &= !is_pre_vote;
                 if message.reject { Response::Refusal { is_pre_vote } } else { Response::Grant { is_pre_vote } }
             }
             MessageType::MsgAppendResponse if message.reject => Response::Mismatch(index),
@@ -223,6 +230,8 @@ impl Member {
                 .about(Topic::Votes));
         } else if step.owes_heartbeat_response && !may_install {
             return Err(finding!("does not answer a heartbeat of term {} at once", status.term));
+        } else if step.owes_refusal && !may_install {
+            return Err(finding!("ignores a pre-vote from before its term {}", status.term).about(Topic::Votes));
         }
         Ok(())
     }

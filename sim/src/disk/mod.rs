@@ -308,7 +308,8 @@ impl Disk {
     }
 
     /// Returns the disk as it would be after a power loss that keeps no unsynced change.
-    pub(crate) fn only_durable(&self) -> Disk {
+    #[doc(hidden)]
+    pub fn only_durable(&self) -> Disk {
         let mut disk = Disk { unsynced_names: Vec::new(), media: None, ..self.clone() };
         disk.crash(CrashOdds { keeps_permille: 0, tears_permille: 0, grain_bytes: SECTOR_BYTES }, 0);
         disk

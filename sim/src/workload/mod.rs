@@ -373,6 +373,8 @@ fn reuse_steps(grant: &PlannedOp, (lease, ttl_s): (i64, i64), clients: u32, unti
         (grant.client, revoked_at, OpKind::LeaseRevoke { lease }),
         (successor, granted_at, OpKind::LeaseGrant { lease, ttl_s }),
         (successor, granted_at + 1, OpKind::LeaseAttach { lease }),
+        // A history shows an early end of the new lease only by a call that begins after the grant was acknowledged.
+        (successor, granted_at + 300 * MS, OpKind::LeaseAttach { lease }),
     ];
     for (step, (client, at, kind)) in (1..).zip(steps).filter(|(_, (_, at, _))| *at < until) {
         ops.push(PlannedOp { id: grant.id + step, client, at, draw: nth(grant.draw, 100 + step), kind });

@@ -6,12 +6,13 @@
 //!   its store has the NOMEMORY alarm. Only a member that has measured 90 % has that alarm.
 //! * The shares include the reserve for deleting all keys, beyond the 5 % that the limit leaves for it.
 //! * A member that has never had a vote does not have that alarm.
+//! * A learner reports a shortage only while it may be low on memory, or after a snapshot did not fit.
 //!
 //! `disk_space` has the rules for disks.
 
 use detcd_core::api::{Request, Status};
 use detcd_core::types::{CallId, NodeId};
-use detcd_core::{MemoryUse, StoreView};
+use detcd_core::{Mark, MemoryUse, Note, StoreView};
 
 use super::disk_space::DiskSpace;
 use super::peaks::Peaks;
@@ -51,6 +52,19 @@ struct Member {
     version: u64,
     deletion_bytes: u64,
     peaks: Peaks,
+    has_refused_snapshot: bool,
+}
+
+impl Member {
+    /// Checks that a shortage which begins in a step with these `notes` has a cause.
+    fn check_shortage(&mut self, notes: &[Note]) -> Result<(), Finding> {
+        let has = |mark: Mark| notes.contains(&Note::Mark(mark.text()));
+        self.has_refused_snapshot |= has(Mark::SnapshotTooLarge);
+        if has(Mark::LearnerShortOfMemory) && !self.may_be_low && !self.has_refused_snapshot {
+            return Err(finding!("reports a shortage of memory").but(Source::State, "it is not low on memory"));
+        }
+        Ok(())
+    }
 }
 
 #[derive(Debug)]
@@ -85,6 +99,7 @@ impl Resources {
                 let checked = self.disk_space.stepped(seen.at, machine, &cluster[machine], view);
                 let peaks = &mut self.members[machine].peaks;
                 let checked = checked.and_then(|()| peaks.stepped(&cluster[machine], notes.with_rare(), view));
+                let checked = checked.and_then(|()| self.members[machine].check_shortage(notes.with_rare()));
                 (machine, checked.and_then(|()| self.stepped(machine, cluster, view)))
             }
             Observation::Io { machine, event } => {

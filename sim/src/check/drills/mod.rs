@@ -38,6 +38,7 @@ mod live_copy;
 mod maintenance;
 mod memory;
 mod slices;
+mod start;
 mod streams;
 mod tokens;
 mod validation;
@@ -66,7 +67,7 @@ fn alarmed(ids: &[u64]) -> String {
 /// Runs a drill with the sizes that `draw` decides, and returns what went wrong.
 type Drill = fn(draw: u64, &Falsifier) -> Result<(), String>;
 
-const DRILLS: [(&str, Drill); 29] = [
+const DRILLS: [(&str, Drill); 30] = [
     ("corruption check", corruption::drill),
     ("quota", limits::quota),
     ("scan limit", limits::scans),
@@ -96,6 +97,7 @@ const DRILLS: [(&str, Drill); 29] = [
     ("disk reserve", wal::reserve),
     ("last copy", damage::last_copy),
     ("histories", corruption::histories),
+    ("start", start::drill),
 ];
 
 /// Runs `drills` in order, and returns the name and the error of the first that fails or panics.

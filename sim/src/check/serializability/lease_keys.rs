@@ -1,7 +1,9 @@
 //! Checks what `LeaseRevoke` and `LeaseTimeToLive` responses imply about the keys attached to a lease.
 
 use bytes::Bytes;
-use detcd_core::proto::etcdserverpb::LeaseTimeToLiveResponse;
+use detcd_core::api::Request;
+use detcd_core::proto::etcdserverpb::request_op::Request as Op;
+use detcd_core::proto::etcdserverpb::{LeaseTimeToLiveResponse, PutRequest, TxnRequest};
 use detcd_core::types::Revision;
 
 use super::Serializability;
@@ -36,10 +38,10 @@ impl Serializability {
             self.excuses.count(Excuse::StateForgotten);
             return Ok(());
         }
-        if asked && self.store.dialect.has(Difference::LeaseKeysHaveNoRevision) {
-            return Ok(());
-        }
         let is_unknown = response.ttl == -1 && response.granted_ttl == 0;
+        if asked && !is_unknown && self.store.dialect.has(Difference::LeaseKeysHaveNoRevision) {
+            return self.check_keys_of_any_revision(response);
+        }
         let keys = if asked && !is_unknown { self.keys_of(response.id, header) } else { SortedSet::new() };
         let got: SortedSet<&Bytes> = response.keys.iter().collect();
         if got == keys && got.len() == response.keys.len() {
@@ -49,6 +51,48 @@ impl Serializability {
         let got = list(&mut response.keys.iter());
         let wanted = list(&mut keys.iter().copied());
         Err(finding!("at revision {header} it has the keys [{got}]").instead_of(Source::Model, format!("[{wanted}]")))
+    }
+
+    /// Checks that each key is listed once, and that some request has attached it. A deposed leader may lack any.
+    fn check_keys_of_any_revision(&self, response: &LeaseTimeToLiveResponse) -> Result<(), Finding> {
+        let mut listed = SortedSet::new();
+        for key in &response.keys {
+            if !listed.insert(key) {
+                return Err(finding!("it has the key {} twice", show(key)).about(key));
+            }
+            if !self.attachments.contains(&(response.id, key.clone())) {
+                return Err(finding!("it has the key {}, which no request has attached", show(key)).about(key));
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the keys that a request may attach to leases, if time-to-live responses have no revision.
+    pub(super) fn record_attachments(&mut self, request: &Request) {
+        if !self.store.dialect.has(Difference::LeaseKeysHaveNoRevision) {
+            return;
+        }
+        match request {
+            Request::Put(put) => self.record_put(put),
+            Request::Txn(txn) => self.record_txn(txn),
+            _ => {}
+        }
+    }
+
+    fn record_put(&mut self, put: &PutRequest) {
+        if put.lease != 0 {
+            self.attachments.insert((put.lease, put.key.clone()));
+        }
+    }
+
+    fn record_txn(&mut self, txn: &TxnRequest) {
+        for op in txn.success.iter().chain(&txn.failure) {
+            match &op.request {
+                Some(Op::RequestPut(put)) => self.record_put(put),
+                Some(Op::RequestTxn(nested)) => self.record_txn(nested),
+                _ => {}
+            }
+        }
     }
 
     /// Returns the keys that are attached to `lease` at a retained revision.

@@ -58,6 +58,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use detcd_core::Note;
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::in_order::InOrder;
@@ -123,6 +124,8 @@ pub struct Serializability {
     open_writes: InOrder<()>,
     ownership: Ownership,
     leases: LeaseHistories,
+    /// Each lease and key that a request has tried to attach. Only kept for etcd.
+    attachments: SortedSet<(i64, Bytes)>,
     deferred: SortedMap<Revision, Vec<DeferredResponse>>,
     suspects: Vec<Suspect>,
     /// The newest compaction revision that was acknowledged, or that the reference watcher reported.
@@ -154,6 +157,7 @@ impl Serializability {
             open_writes: InOrder::default(),
             ownership: Ownership::default(),
             leases: LeaseHistories::default(),
+            attachments: SortedSet::new(),
             deferred: SortedMap::new(),
             suspects: Vec::new(),
             compacted_certain: Known { revision: NEVER_COMPACTED, by: None },
@@ -244,6 +248,7 @@ impl Serializability {
             self.open_writes.insert(self.seq, ());
         }
         self.leases.invoked(op, self.seq, request);
+        self.record_attachments(request);
         if let Request::Compact(compact) = request {
             self.compacted_possible.insert((compact.revision, op));
         }

@@ -504,6 +504,19 @@ mod tests {
     use crate::disk::Disk;
 
     #[test]
+    fn only_a_member_that_shows_no_steps_has_stalled_at_the_newest_revision() {
+        let stalled_at = |revision: Revision| {
+            let mut member = Member::new(&NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0));
+            member.revision = revision;
+            for op in [StreamOp::Open, StreamOp::Credit(1)] {
+                member.input(StreamId(1), &op, 500);
+            }
+            member.streams[&StreamId(1)].stalled_at
+        };
+        assert_eq!([0, 7].map(stalled_at), [500, 7]);
+    }
+
+    #[test]
     fn an_idle_member_has_answered_a_create_request_if_and_only_if_the_stream_has_credit() {
         let verdict = |credit: u64, answers: bool| {
             let mut member = Member::new(&NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0));

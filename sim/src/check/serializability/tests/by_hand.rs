@@ -5,9 +5,10 @@ use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::{Event, KeyValue};
 
-use super::{check_as, judge};
-use crate::check::RevisionSource;
+use super::{Serializability, check_as, judge};
+use crate::check::dialect::Dialect;
 use crate::check::observations::{answered, bytes, failed, header, invoke, put_answered, unknown};
+use crate::check::{CheckConfig, RevisionSource};
 use crate::history::HistoryEvent;
 
 fn put(op: u64, key: &str, value: &str) -> HistoryEvent {
@@ -378,4 +379,42 @@ fn a_verdict_names_the_operation_that_forbids_the_order() {
     let twice = [compact(3, 2), compacted(3, 2), compact(4, 2), compacted(4, 2)];
     let history = [&history[..3], &twice[..]].concat();
     assert!(refusal(&history).contains("2 was compacted before it began, by operation 3"));
+}
+
+/// Returns whether a server of this version may respond with `end`, after "k" was attached to lease 7 in revision 2.
+fn is_allowed_in(version: &str, end: &[HistoryEvent]) -> bool {
+    let mut checker = Serializability::new(&CheckConfig { dialect: Dialect::of(version), ..CheckConfig::new(1) });
+    let attached = [put_with(2, "k", 7), revision(&[leased("k", 2, 7)]), put_answered(2, 2)];
+    grant(1, 7).iter().chain(&attached).chain(end).all(|event| checker.take(event).is_ok())
+}
+
+#[test]
+fn etcd_may_list_the_keys_that_a_lease_has_at_another_revision_and_no_others() {
+    let passes = |version: &str, ttl: i64, granted_ttl: i64, keys: &[&str]| {
+        is_allowed_in(version, &[keys_of(3, 7), has_keys(3, 1, ttl, granted_ttl, keys)])
+    };
+    assert!(passes("3.7.0", 4, 5, &["k"]));
+    assert!(!passes("detcd 0.5.0", 4, 5, &["k"]));
+    assert!(!passes("3.7.0", 4, 5, &["other"]));
+    assert!(!passes("3.7.0", 4, 5, &["k", "k"]));
+    assert!(!passes("3.7.0", -1, 0, &["k"]), "an unknown lease has no keys");
+}
+
+#[test]
+fn a_keys_only_read_has_the_lease_exactly_before_etcd_3_7() {
+    let passes = |version: &str, lease: i64| {
+        let range = pb::RangeRequest { key: bytes("k"), keys_only: true, ..Default::default() };
+        is_allowed_in(version, &[invoke(3, 3, Request::Range(range)), got(3, 2, Some(leased("k", 2, lease)))])
+    };
+    assert_eq!([7, 0].map(|lease| passes("3.6.0", lease)), [true, false]);
+    assert_eq!([7, 0].map(|lease| passes("3.7.0", lease)), [false, true]);
+}
+
+#[test]
+fn an_old_etcd_may_refuse_to_hash_the_compacted_revision_but_no_later_one() {
+    let passes = |version: &str, revision: i64| {
+        let hash = invoke(3, 3, Request::HashKv(pb::HashKvRequest { revision }));
+        is_allowed_in(version, &[HistoryEvent::Compaction { revision: 1 }, hash, failed(3, Status::Compacted)])
+    };
+    assert_eq!([passes("3.5.16", 1), passes("3.5.16", 2), passes("3.5.17", 1)], [true, false, false]);
 }

@@ -1,0 +1,64 @@
+//! Every place where a checker of the server level accepts less than the contract promises. A run counts each use as
+//! a mark.
+//!
+//! A table in `docs/reference/excuses.md` is generated from this list, and `detcd-sim contract` prints the counts.
+
+detcd_core::marks! {
+    /// A reason for which a checker of the server level does not apply a rule in full.
+    pub enum ServerExcuse {
+        /// A write may be lost if a disk was rolled back after it was sent, and no quorum of the disks has had it
+        /// since. That ends when the member exits for its rollback, or when its leader has outlasted its return.
+        Rollback = "promised-data: excused by a rollback",
+        /// The same for a clone, if a fault stopped a member before the clone had met its original. A write counts
+        /// for that member only if both of its disks have it.
+        Clone = "promised-data: excused by a clone",
+        /// After a sequence, a write need not be served if the operator has wiped or replaced all disks that showed it.
+        NoDiskLeft = "promised-data: excused without a disk",
+        /// After a sequence that leaves several histories, the operator keeps one. The others' writes are not served.
+        OtherHistory = "promised-data: excused in another history",
+
+        /// Two clusters may both take writes for 10 s after the last fault, or the last return of a member.
+        NotMetYet = "split-brain: excused before a meeting",
+        /// A cluster that the operator has founded on one host of another may take writes beside it.
+        ReusedHost = "split-brain: excused on a reused host",
+        /// In a sequence, empty members may found a cluster if no member that they list runs with data all the while.
+        /// A sole founder is held back only by a cluster whose other members all take writes, and not for 7 s after its
+        /// host was killed.
+        UnguardedFounder = "split-brain: excused for an unguarded founder",
+        /// Such a sole founder may take writes beside its former cluster for 10 s after the operator's last step.
+        SecondFounder = "split-brain: excused for a second founder",
+
+        /// Either a member or its clone may stay, if the member was down or a fault stopped any before they had met.
+        EitherTwin = "identity: excused for either twin",
+
+        /// A member may exit with the errors that its procedure expects, and in a sequence with any error.
+        ExpectedExit = "procedures: excused an exit",
+        /// A ready member may fail two liveness probes in a row, because it may stop between two requests.
+        FailedProbe = "procedures: excused a probe",
+        /// Before the operator follows the advice, nobody has to serve after a sequence unless a quorum has kept its
+        /// disks, or all were emptied. A displaced founder does not count, nor does an image of a removed member beside
+        /// another history.
+        NoQuorum = "procedures: excused without a quorum",
+        /// Founders whose IDs a former cluster has removed get the time to agree on an incarnation ID before it returns.
+        RemovedFounders = "procedures: excused for removed founders",
+
+        /// A member may exit within 6 s of a failed disk action, or of the end of a fault that slows it.
+        DiskError = "no-halt: excused after a disk error",
+        /// A member may exit if it joins and no peer answers or lists it, or if its SRV lookup fails during the faults.
+        FailedJoin = "no-halt: excused a join",
+
+        /// The probes for convergence end at a member that refuses them for an alarm which the workload may have left.
+        AlarmLeft = "convergence: excused by an alarm",
+        /// A member that is stopping may fail a call with unusual HTTP/2 frames.
+        StoppingMember = "protocol: excused while stopping",
+        /// A drill is repeated a few times if a call fails, but not if a result is wrong.
+        DrillRepeated = "drills: excused an attempt",
+    }
+}
+
+impl ServerExcuse {
+    /// Returns the name of the checker that has this excuse.
+    pub fn checker(self) -> &'static str {
+        self.text().split_once(':').map_or(self.text(), |(checker, _)| checker)
+    }
+}
