@@ -34,6 +34,7 @@ pub(super) fn simulation(command: &Command) -> Result<(), UsageError> {
     let arguments = match command {
         Command::Run(args) => scenarios_of_campaign(args),
         Command::Sweep(args) => args.scenarios.clone(),
+        Command::Contract(args) => vec![args.scenario.clone()],
         Command::Record(args) if args.scenario.is_none() && !cfg!(feature = "endpoints") => {
             // A `detcd-sim` without the feature would start itself.
             let is_itself = std::env::current_exe().is_ok_and(|own| own.ends_with("detcd-sim"));

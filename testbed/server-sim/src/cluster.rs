@@ -9,7 +9,7 @@ use detcd::config::Config;
 use detcd::flags::{Command, FlagValues, parse};
 use detcd::host::Host;
 use detcd::process::Signal;
-use detcd_sim::check::ViolationKind;
+use detcd_sim::check::{ServerExcuse, ViolationKind};
 use detcd_sim::finding;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
@@ -115,14 +115,20 @@ impl Cluster {
             match exit {
                 Exit::Killed | Exit::Signalled => {}
                 Exit::Success if is_removed() => return world.mark("server: a removed member exited"),
-                Exit::Failure(_) if self.has_disk_failed(machine, began) => world.mark("server: disk error"),
+                Exit::Failure(_) if self.has_disk_failed(machine, began) => {
+                    world.mark("server: disk error");
+                    world.excuse(ServerExcuse::DiskError);
+                }
                 // A join fails if no peer answers, or if none has applied the addition yet.
                 Exit::Failure(error) if !is_founder && is_failed_join(&error) => {
+                    world.excuse(ServerExcuse::FailedJoin);
                     if is_removed() {
                         return;
                     }
                 }
-                Exit::Failure(error) if error.contains("--discovery-srv") && began < world.heal_at() => {}
+                Exit::Failure(error) if error.contains("--discovery-srv") && began < world.heal_at() => {
+                    world.excuse(ServerExcuse::FailedJoin)
+                }
                 Exit::Success | Exit::Failure(_) => {
                     return world.fail(ViolationKind::Crash, "no-halt", finding!("exited: {exit:?}").by(machine));
                 }
@@ -164,6 +170,23 @@ fn is_failed_join(error: &str) -> bool {
 
 /// Runs `detcd` with `arguments` on a machine, until it ends.
 pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, arguments: Vec<String>) -> Exit {
+    run_for_output(world, machine, arguments).await.0
+}
+
+/// Like [`run_process`], for a subcommand. Returns its output or its error.
+pub(crate) async fn run_command(
+    world: &Arc<World>,
+    machine: MachineId,
+    arguments: Vec<String>,
+) -> Result<String, String> {
+    match run_for_output(world, machine, arguments).await {
+        (Exit::Success, output) => Ok(output),
+        (Exit::Failure(error), _) => Err(error),
+        (exit, _) => Err(format!("{exit:?}")),
+    }
+}
+
+async fn run_for_output(world: &Arc<World>, machine: MachineId, arguments: Vec<String>) -> (Exit, String) {
     let process = Process::start(world, machine);
     world.emit(Event::Started(machine, arguments.clone()));
     let ((signals, mut received), (exited, mut exit)) = (mpsc::unbounded_channel(), oneshot::channel());
@@ -176,17 +199,17 @@ pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, argument
             Signal::Terminate
         };
         let result = awaited("exit", pin!(main(arguments, next_signal))).await;
-        let exit = result.map_or_else(Exit::Failure, |(exit, _)| exit);
+        let (exit, output) = result.unwrap_or_else(|error| (Exit::Failure(error), String::new()));
         if own.is_alive() {
             Process::kill(&own.world, machine, Death::Exit, &format!("exited: {exit:?}"));
-            drop(exited.send(exit));
+            drop(exited.send((exit, output)));
         }
     };
     spawn_in(process, Box::pin(task));
     let limit = SHUTDOWN_TIME_MAX + 2 * world.election_timeout(machine);
     loop {
         if let Some(exit) = within(SECOND, &mut exit).await {
-            return exit.unwrap_or(Exit::Killed);
+            return exit.unwrap_or((Exit::Killed, String::new()));
         }
         let Machine { slowed_until, signalled_at, .. } = world.lock().machines[machine];
         if signalled_at.is_some_and(|at| world.now() > at.max(slowed_until).saturating_add(limit)) {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{RangeRequest, RangeResponse};
 use detcd_core::types::Revision;
-use detcd_sim::check::{Finding, ViolationKind};
+use detcd_sim::check::{Finding, ServerExcuse, ViolationKind};
 use detcd_sim::finding;
 use detcd_sim::history::{Nanos, Outcome};
 use detcd_sim::machine::MachineId;
@@ -107,7 +107,10 @@ pub(crate) async fn probe(clients: &Clients, machines: Vec<MachineId>) -> Result
                 }
                 Outcome::Ok(_) => Some(Request::Range(range.clone())),
                 // The workload may have left an alarm.
-                Outcome::Failed(status) if clients.may_have_alarm(status) => break,
+                Outcome::Failed(status) if clients.may_have_alarm(status) => {
+                    clients.world().excuse(ServerExcuse::AlarmLeft);
+                    break;
+                }
                 other => return Err(format!("{machine} serves no {name}: {}", detcd_sim::describe::outcome(&other))),
             }
         }

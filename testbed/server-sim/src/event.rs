@@ -179,7 +179,12 @@ pub enum Seen {
     Wrote { cluster: ClusterNumber, machine: MachineId, key: u64, sent_at: Nanos, term: u64 },
     /// A member's disk was replaced by a snapshot from the time `to`.
     RolledBack { cluster: ClusterNumber, machine: MachineId, to: Nanos },
-    /// A member has exited because it has lost what it had acknowledged.
+    /// A quorum of the members has these keys on disk.
+    OnQuorum { cluster: ClusterNumber, keys: BTreeSet<u64> },
+    /// A service starts a process. It `is_barred` if the last one has exited because its data must not vote, and
+    /// neither the flags nor the disk allow more now.
+    Starting { machine: MachineId, is_barred: bool },
+    /// A member has exited because it has lost what it had acknowledged, or has had the time to learn of that.
     RollbackDetected { cluster: ClusterNumber, machine: MachineId },
     /// A copy of the disk of `original`, from the time `taken_at`, boots on the machine `clone`.
     Cloned { cluster: ClusterNumber, original: MachineId, clone: MachineId, taken_at: Nanos, is_original_down: bool },

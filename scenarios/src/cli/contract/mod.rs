@@ -5,15 +5,27 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use detcd_sim::check::{Excuse, ExcuseKind, Excuses};
+use detcd_sim::check::{Excuse, ExcuseKind, Excuses, ServerExcuse};
 use detcd_sim::run::{RunOptions, run_counting_excuses};
 
 use self::table::{Extent, Table};
 use crate::catalogue;
 use crate::cli::args::ContractArgs;
+use crate::extension::Extension;
 use crate::usage::UsageError;
+
+/// How often an excuse was used, and in how many runs.
+#[derive(Clone, Copy, Default)]
+struct Count {
+    uses: u64,
+    seeds: u64,
+}
+
+/// The counts by the text of the excuse.
+type Counts = BTreeMap<&'static str, Count>;
 
 /// Counts the excuses in the runs that `args` names, and writes the tables to `to`. Returns the exit status, which is
 /// 1 if a run failed.
@@ -21,19 +33,33 @@ use crate::usage::UsageError;
 /// # Errors
 /// Fails if the scenario does not exist, or if the output cannot be written.
 pub fn contract(args: &ContractArgs, mut to: impl Write) -> Result<u8, UsageError> {
-    let (table, scenario) =
-        (Table::built_in(), catalogue::one_of_core_level(&args.scenario).inspect(catalogue::warn_about)?.scenario);
-    let (mut counts, mut operations, mut failures) = (Excuses::default(), 0, Vec::new());
+    let table = Table::built_in();
+    let source = catalogue::one_of_any_level(&args.scenario)?;
+    let server = Extension::of(&source.scenario).filter(|extension| extension.section == "server");
+    let source = if server.is_some() { source } else { catalogue::one_of_core_level(&args.scenario)? };
+    catalogue::warn_about(&source);
+    let scenario = source.scenario;
+    let mut counts = Counts::new();
+    let mut operations = 0;
+    let mut failures = Vec::new();
     for seed in 0..args.runs {
-        let (report, excuses) = run_counting_excuses(&scenario, seed, &RunOptions::default());
-        counts.merge(&excuses);
+        let (report, excuses) = match server {
+            Some(server) => ((server.run)(&scenario, seed, &RunOptions::default(), None), Excuses::default()),
+            None => run_counting_excuses(&scenario, seed, &RunOptions::default()),
+        };
+        let of_core = excuses.iter().map(|(excuse, uses)| (excuse.text(), uses));
+        for (text, uses) in of_core.chain(report.marks.iter().map(|(mark, uses)| (*mark, *uses))) {
+            let count = counts.entry(text).or_default();
+            count.uses += uses;
+            count.seeds += 1;
+        }
         operations += report.ops;
         failures.extend(report.verdict.violation().map(|violation| format!("seed {seed} failed: {violation}")));
     }
     let status = u8::from(!failures.is_empty());
     let mut lines = rule_lines(&table);
     lines.push(String::new());
-    lines.extend(excuse_lines((args.runs > 0).then_some(&counts)));
+    lines.extend(excuse_lines(server.is_some(), (args.runs > 0).then_some(&counts)));
     lines.push(String::new());
     lines.extend(summary_lines(&table));
     if args.runs > 0 {
@@ -57,15 +83,25 @@ fn rule_lines(table: &Table) -> Vec<String> {
     align(&rows)
 }
 
-fn excuse_lines(counts: Option<&Excuses>) -> Vec<String> {
-    let uses = Excuse::in_use().map(|excuse| match counts.filter(|_| excuse.kind() != ExcuseKind::Trusts) {
-        Some(counts) => counts.get(excuse).to_string(),
-        None => "-".to_string(),
+fn excuse_lines(is_of_server: bool, counts: Option<&Counts>) -> Vec<String> {
+    let of_core = |it: Excuse| (it.checker(), it.kind(), it.text(), it.shows());
+    let of_server = |it: &ServerExcuse| (it.checker(), ExcuseKind::Excuses, it.text(), it.shows());
+    let excuses = match is_of_server {
+        true => Vec::from_iter(ServerExcuse::ALL.iter().map(of_server)),
+        false => Vec::from_iter(Excuse::in_use().map(of_core)),
+    };
+    let figures = excuses.iter().map(|(_, kind, text, _)| match counts {
+        Some(counts) if *kind != ExcuseKind::Trusts => {
+            let count = counts.get(text).copied().unwrap_or_default();
+            [count.uses, count.seeds].map(|figure| figure.to_string())
+        }
+        _ => ["-", "-"].map(String::from),
     });
-    let uses: Vec<String> = uses.collect();
-    let mut rows = vec![["checker", "kind", "uses", "what"]];
-    let excuses = Excuse::in_use().zip(&uses);
-    rows.extend(excuses.map(|(excuse, uses)| [excuse.checker(), excuse.kind().name(), uses, excuse.shows()]));
+    let figures = Vec::from_iter(figures);
+    let mut rows = vec![["checker", "kind", "uses", "seeds", "what"]];
+    for ((checker, kind, _, what), [uses, seeds]) in excuses.iter().zip(&figures) {
+        rows.push([checker, kind.name(), uses, seeds, what]);
+    }
     align(&rows)
 }
 

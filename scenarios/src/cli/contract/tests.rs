@@ -136,7 +136,10 @@ fn a_rule_with_a_gap_names_a_test() {
 fn the_manual_lists_the_excuses_of_the_code() {
     let row = |excuse: Excuse| format!("| `{}` | {} | {} |\n", excuse.checker(), excuse.kind().name(), excuse.shows());
     let rows: String = Excuse::in_use().map(row).collect();
-    crate::doc_tables::check("docs/reference/excuses.md", "## All excuses", &rows);
+    crate::doc_tables::check("docs/reference/excuses.md", "## The core level", &rows);
+    let row = |excuse: &ServerExcuse| format!("| `{}` | {} |\n", excuse.checker(), excuse.shows());
+    let rows: String = ServerExcuse::ALL.iter().map(row).collect();
+    crate::doc_tables::check("docs/reference/excuses.md", "## The server level", &rows);
 }
 
 #[test]

@@ -4,13 +4,14 @@
 //!   carry their keys with them.
 //! - `split-brain`: empty members found no cluster beside a running member with data that their flags list. Nor does a
 //!   sole one, beside a cluster that lists it and takes writes, unless that may still be connected to its killed host.
+//!   A sole founder that was not held back takes no write once it has run beside its former cluster for a while.
 //! - `procedures`: somebody serves in the end, if a quorum has kept its disks, or if all members were emptied and
 //!   agree on a new cluster. A sole founder is no such quorum once the cluster that it belongs to has served beside it.
 //!   Nor does an old copy of a removed member count, beside a member that may know of the removal.
 
 use std::collections::BTreeSet;
 
-use detcd_sim::check::{Finding, Source};
+use detcd_sim::check::{Finding, ServerExcuse, Source};
 use detcd_sim::finding;
 use detcd_sim::history::{MS, Nanos};
 use detcd_sim::machine::{MachineId, PerMachine};
@@ -43,6 +44,9 @@ pub struct Summary {
 /// Peers dial a host again within this time after its connections have vanished.
 const REDIAL_WITHIN: Nanos = 7_000 * MS;
 
+/// Two clusters that can meet have done so after this time.
+pub(super) const MEETING_TIME: Nanos = 10_000 * MS;
+
 /// One start of a host's service.
 type Start = (MachineId, u64);
 
@@ -60,6 +64,11 @@ struct Disk {
     is_displaced: bool,
     /// Whether it came from an image or a backup after a member of this host was removed. It may have that one's ID.
     may_be_removed: bool,
+    /// If the operator has wiped a member's disk on this host, the last key that it showed.
+    last_key_before: Option<u64>,
+    /// When the first and the last write were sent that the cluster with that key took beside this sole founder, since
+    /// the last start or stop of any service.
+    rival_writes: Option<(Nanos, Nanos)>,
 }
 
 #[derive(Default)]
@@ -86,13 +95,14 @@ pub(super) struct Ledger {
     seen: BTreeSet<u64>,
     first_seen: Vec<(Nanos, u64)>,
     members_changed_at: Nanos,
+    pub excuses: Vec<ServerExcuse>,
 }
 
 impl Ledger {
     pub fn new(count: usize) -> Ledger {
         let flags = HostFlags { listed: MachineId::first(count).collect(), token: 1, ..HostFlags::default() };
         let hosts = PerMachine::new(count, |_| Host { flags: flags.clone(), ..Host::default() });
-        Ledger { hosts, seen: BTreeSet::new(), first_seen: Vec::new(), members_changed_at: 0 }
+        Ledger { hosts, seen: BTreeSet::new(), first_seen: Vec::new(), members_changed_at: 0, excuses: Vec::new() }
     }
 
     pub fn flags(&self, host: MachineId) -> HostFlags {
@@ -131,6 +141,7 @@ impl Ledger {
     /// Returns whether the service was started.
     pub fn stopping(&mut self, host: MachineId) -> bool {
         self.hosts[host].served_at = None;
+        self.hosts.iter_mut().for_each(|it| it.disk.rival_writes = None);
         std::mem::take(&mut self.hosts[host].is_started)
     }
 
@@ -171,9 +182,15 @@ impl Ledger {
         let may_be_removed = self.hosts[host].was_removed;
         let with =
             |keys| Disk { keys, may_have_data: true, may_be_removed, guards: Some(Vec::new()), ..Disk::default() };
+        // Older or restored data may never have known the wiped disks.
+        if keys.is_some() {
+            self.hosts.iter_mut().for_each(|it| it.disk.last_key_before = None);
+        }
         let own = &mut self.hosts[host];
+        let last_key = if own.disk.members.len() > 1 { own.disk.keys.last().copied() } else { None };
+        let last_key_before = last_key.or(own.disk.last_key_before);
         own.has_lost_data |= own.disk.may_have_data;
-        own.disk = keys.map(with).unwrap_or_default();
+        own.disk = keys.map_or(Disk { last_key_before, ..Disk::default() }, with);
     }
 
     pub fn removed(&mut self, host: MachineId) {
@@ -184,6 +201,7 @@ impl Ledger {
         self.members_changed_at = now;
         for host in self.hosts.iter_mut() {
             host.disk.members.clear();
+            host.disk.last_key_before = None;
             host.disk.may_have_data = true;
         }
     }
@@ -206,6 +224,9 @@ impl Ledger {
         let lost = self.hosts[host].disk.keys.difference(&keys).count();
         let is_first = self.seen.is_disjoint(&keys);
         let founder_guard = if is_first { self.guard_of_all_founders(has_exited) } else { None };
+        if is_first && founder_guard.is_none() && self.hosts.iter().any(|it| it.disk.members.len() > 1) {
+            self.excuses.push(ServerExcuse::UnguardedFounder);
+        }
         // A member may have a write without having answered one. An emptied one is refused, and stays empty.
         for other in self.hosts.iter_mut() {
             other.has_lost_data &= !is_first;
@@ -215,7 +236,12 @@ impl Ledger {
         self.seen.extend(&keys);
         for member in self.hosts[host].disk.members.clone() {
             let Host { disk, is_started, .. } = &mut self.hosts[member];
-            disk.is_displaced |= *is_started && disk.members == [member] && disk.keys.is_disjoint(&keys);
+            if *is_started && disk.members == [member] && disk.keys.is_disjoint(&keys) {
+                disk.is_displaced = true;
+                if disk.last_key_before.is_some_and(|key| keys.contains(&key)) {
+                    disk.rival_writes.get_or_insert((sent_at, sent_at)).1 = sent_at;
+                }
+            }
         }
         let own = &mut self.hosts[host];
         own.disk.keys = keys;
@@ -224,6 +250,14 @@ impl Ledger {
         if lost > 0 {
             let lacks = format!("it lacks {lost} keys that its disk has had");
             return Err(("promised-data", finding!("takes a write").but(Source::History, lacks).by(host)));
+        }
+        if let Some((first, last)) = own.disk.rival_writes {
+            let beside = last.min(sent_at).saturating_sub(first);
+            if beside > MEETING_TIME {
+                let fact = format!("the cluster that it belongs to has taken writes beside it for {} ms", beside / MS);
+                return Err(("split-brain", finding!("takes a write alone").although(Source::History, fact).by(host)));
+            }
+            self.excuses.push(ServerExcuse::SecondFounder);
         }
         founder_guard.map_or(Ok(()), |guard| {
             let fact = format!("{guard} has been running with data since before its start");
@@ -265,6 +299,29 @@ impl Ledger {
         }
     }
 
+    pub fn are_related(&self, one: MachineId, other: MachineId) -> bool {
+        is_related(&self.hosts[one].disk, &self.hosts[other].disk)
+    }
+
+    /// Returns, for each history that has keys, a host whose disk has shown all of them.
+    pub fn histories(&mut self) -> Vec<MachineId> {
+        let mut fullest_first = Vec::from_iter(self.hosts.machines());
+        fullest_first.sort_by_key(|host| std::cmp::Reverse(self.hosts[*host].disk.keys.len()));
+        let mut histories: Vec<MachineId> = Vec::new();
+        for host in fullest_first {
+            if !self.hosts[host].disk.keys.is_empty() && !histories.iter().any(|it| self.are_related(*it, host)) {
+                histories.push(host);
+            }
+        }
+        if histories.len() > 1 {
+            self.excuses.push(ServerExcuse::OtherHistory);
+        }
+        if !self.seen.iter().all(|key| self.hosts.iter().any(|host| host.disk.keys.contains(key))) {
+            self.excuses.push(ServerExcuse::NoDiskLeft);
+        }
+        histories
+    }
+
     /// Says who has taken a write that was sent at `since` or later, and with how few of the earlier keys.
     pub fn summary(&self, since: Nanos) -> Summary {
         let serving = Vec::from_iter(self.hosts.machines().filter(|host| self.serves(*host, since)));
@@ -282,121 +339,4 @@ fn is_related(one: &Disk, other: &Disk) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const M1: MachineId = MachineId::at(0);
-    const M2: MachineId = MachineId::at(1);
-
-    fn write(ledger: &mut Ledger, host: MachineId, keys: &[u64]) -> Option<&'static str> {
-        ledger.served(host, 5, keys.iter().copied().collect(), |_| false).err().map(|(checker, _)| checker)
-    }
-
-    fn running() -> Ledger {
-        let mut ledger = Ledger::new(3);
-        MachineId::first(3).for_each(|host| ledger.started(host, 0, false));
-        for host in MachineId::first(3) {
-            assert_eq!(write(&mut ledger, host, &[1]), None);
-            ledger.listed(host, 1, 5, MachineId::first(3).collect());
-        }
-        ledger
-    }
-
-    fn reinstall(ledger: &mut Ledger, host: MachineId) {
-        ledger.stopping(host);
-        ledger.replace_disk(host, None);
-        ledger.started(host, 6, false);
-    }
-
-    #[test]
-    fn a_disk_keeps_its_keys_and_only_an_unguarded_founder_starts_empty() {
-        assert_eq!(write(&mut running(), M1, &[2]), Some("promised-data"));
-        for (has_quorum, expected) in [(true, Some("split-brain")), (false, None)] {
-            let mut ledger = running();
-            if !has_quorum {
-                ledger.stopping(M2);
-            }
-            ledger.configure(M1, &[Setting::List(Vec::new())]);
-            reinstall(&mut ledger, M1);
-            assert_eq!(write(&mut ledger, M1, &[2]), expected);
-        }
-    }
-
-    #[test]
-    fn a_killed_sole_founder_is_guarded_once_its_peers_dial_again() {
-        for (start, expected) in [(REDIAL_WITHIN - 1, None), (REDIAL_WITHIN, Some("split-brain"))] {
-            let mut ledger = running();
-            ledger.configure(M1, &[Setting::List(Vec::new())]);
-            ledger.stopping(M1);
-            ledger.stopped(M1, 0, false);
-            ledger.replace_disk(M1, None);
-            ledger.started(M1, start, false);
-            assert_eq!(write(&mut ledger, M1, &[2]), expected);
-        }
-    }
-
-    #[test]
-    fn a_founder_that_has_answered_no_write_is_not_empty_but_one_that_was_wiped_is() {
-        for (is_wiped, must_serve) in [(false, false), (true, true)] {
-            let mut ledger = Ledger::new(2);
-            MachineId::first(2).for_each(|host| ledger.started(host, 0, false));
-            assert_eq!(write(&mut ledger, M2, &[1]), None);
-            ledger.listed(M2, 1, 5, vec![M1, M2]);
-            if is_wiped {
-                reinstall(&mut ledger, M1);
-            }
-            assert_eq!(write(&mut ledger, M2, &[1, 2]), None);
-            reinstall(&mut ledger, M2);
-            assert_eq!(ledger.why_somebody_must_serve().is_some(), must_serve);
-        }
-    }
-
-    #[test]
-    fn a_late_founder_may_have_data_without_any_later_write() {
-        let mut ledger = Ledger::new(2);
-        ledger.started(M2, 0, false);
-        assert_eq!(write(&mut ledger, M2, &[1]), None);
-        ledger.listed(M2, 1, 5, vec![M1, M2]);
-        ledger.started(M1, 6, false);
-        reinstall(&mut ledger, M2);
-        assert_eq!(ledger.why_somebody_must_serve(), None);
-    }
-
-    #[test]
-    fn a_sole_founder_must_serve_until_its_former_cluster_does() {
-        let mut ledger = running();
-        ledger.stopping(MachineId::at(2));
-        ledger.configure(M1, &[Setting::List(Vec::new())]);
-        reinstall(&mut ledger, M1);
-        assert_eq!(write(&mut ledger, M1, &[2]), None);
-        ledger.listed(M1, 2, 7, vec![M1]);
-        assert!(ledger.why_somebody_must_serve().is_some());
-        assert_eq!(write(&mut ledger, M2, &[1, 3]), None);
-        assert_eq!(ledger.why_somebody_must_serve(), None);
-    }
-
-    #[test]
-    fn images_of_removed_members_must_serve_unless_a_later_member_runs() {
-        let mut ledger = running();
-        assert_eq!(write(&mut ledger, M1, &[1, 2]), None);
-        for host in MachineId::first(3).skip(1) {
-            ledger.removed(host);
-            ledger.replace_disk(host, Some([1].into()));
-            assert_eq!(write(&mut ledger, host, &[1, 3]), None);
-            ledger.listed(host, 1, 5, MachineId::first(3).collect());
-        }
-        assert_eq!(ledger.why_somebody_must_serve(), None);
-        ledger.stopping(M1);
-        assert!(ledger.why_somebody_must_serve().is_some());
-    }
-
-    #[test]
-    fn somebody_must_serve_with_a_quorum_or_when_all_are_empty() {
-        let mut ledger = running();
-        let must_serve = MachineId::first(3).map(|host| {
-            reinstall(&mut ledger, host);
-            ledger.why_somebody_must_serve().is_some()
-        });
-        assert_eq!(Vec::from_iter(must_serve), [true, false, true]);
-    }
-}
+mod tests;

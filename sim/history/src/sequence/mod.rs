@@ -3,6 +3,7 @@
 //! Each write puts a new key and lists all keys, in one transaction. So its response shows which history has taken it,
 //! whatever IDs and revisions the clusters share.
 
+mod advice;
 mod ledger;
 
 use std::cell::{Cell, RefCell};
@@ -10,20 +11,20 @@ use std::collections::BTreeSet;
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{self as pb, request_op, response_op};
-use detcd_sim::check::{Finding, Violation};
+use detcd_sim::check::{Finding, ServerExcuse, Violation};
 use detcd_sim::finding;
 use detcd_sim::history::{MS, Nanos};
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::sequence::{Act, HostStep};
 
-use self::ledger::Ledger;
+#[doc(hidden)]
+pub use self::advice::Advisers;
 pub use self::ledger::{HostFlags, Summary};
+use self::ledger::{Ledger, MEETING_TIME};
 
 /// How long a step waits for a member, and how long the members then have to serve.
 const WAIT_MAX: Nanos = 15_000 * MS;
 const SETTLE_MAX: Nanos = 30_000 * MS;
-/// Two clusters that can meet have done so after this time.
-const MEETING_TIME: Nanos = 10_000 * MS;
 const WRITE_PAUSE: Nanos = 700 * MS;
 const RETRY_PAUSE: Nanos = 100 * MS;
 
@@ -132,28 +133,38 @@ impl<H: Hosts> Operator<H> {
     /// # Errors
     /// Fails if a member that must serve does not.
     pub async fn perform(&self, steps: &[HostStep]) -> Result<Summary, Violation> {
-        let broken = |finding: Finding| finding.liveness("procedures", self.hosts.now());
         for step in steps {
-            self.hosts.begin(step);
-            match step {
-                HostStep::Sleep(ms) => self.hosts.sleep(ms * MS).await,
-                HostStep::On(act, host, settings) => {
-                    self.ledger.borrow_mut().configure(*host, settings);
-                    self.act(*act, *host).await.map_err(|why| broken(finding!("`{step}`: {why}").about(*host)))?;
-                }
-            }
+            self.take(step).await?;
         }
         self.hosts.sleep(MEETING_TIME).await;
         let since = self.hosts.now();
         self.hosts.sleep(2 * WRITE_PAUSE).await;
         let summary = || self.ledger.borrow().summary(since);
         self.wait(SETTLE_MAX - MEETING_TIME, || summary().missing == Some(0)).await;
-        match self.ledger.borrow().why_somebody_must_serve() {
-            Some(why) if summary().serving.is_empty() => {
-                Err(broken(finding!("no member takes a write, although {why}")))
+        if summary().serving.is_empty() {
+            if let Some(why) = self.ledger.borrow().why_somebody_must_serve() {
+                return Err(self.broken(finding!("no member takes a write, although {why}")));
             }
-            _ => Ok(summary()),
+            self.ledger.borrow_mut().excuses.push(ServerExcuse::NoQuorum);
         }
+        Ok(summary())
+    }
+
+    fn broken(&self, finding: Finding) -> Violation {
+        finding.liveness("procedures", self.hosts.now())
+    }
+
+    async fn take(&self, step: &HostStep) -> Result<(), Violation> {
+        self.hosts.begin(step);
+        match step {
+            HostStep::Sleep(ms) => self.hosts.sleep(ms * MS).await,
+            HostStep::On(act, host, settings) => {
+                self.ledger.borrow_mut().configure(*host, settings);
+                let done = self.act(*act, *host).await;
+                done.map_err(|why| self.broken(finding!("`{step}`: {why}").about(*host)))?;
+            }
+        }
+        Ok(())
     }
 
     async fn act(&self, act: Act, host: MachineId) -> Result<(), String> {

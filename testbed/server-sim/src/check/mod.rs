@@ -274,6 +274,7 @@ impl<'a> Checkers<'a> {
                 self.members[machine].heard_at = Some(now);
                 self.messages += 1;
                 self.message_bytes += bytes as u64;
+                self.promises.as_ref().map_or(Ok(()), |promises| promises.note_frame(now, machine))?;
             }
             Event::Stepped { machine, status, notes, view } => self.stepped(now, machine, &status, &notes, &view)?,
             Event::Started(machine, arguments) => {
@@ -474,6 +475,9 @@ impl<'a> Checkers<'a> {
         let met = self.faults.into_iter().filter(|((number, _), _)| !self.idle_faults.contains(number));
         let kinds = self.met_by_program.unwrap_or_else(|| met.map(|(_, (_, kind))| kind).collect());
         kinds.into_iter().for_each(|kind| *faults.entry(kind).or_default() += 1);
+        for excuse in self.promises.iter().flat_map(|promises| &promises.excuses) {
+            *self.marks.entry(excuse.text()).or_default() += 1;
+        }
         let throttle = world.amendments().throttle.clone();
         let is_assigned = |op: &PlannedOp| (self.is_assigned)(op) && throttle.admits(op);
         let report = RunReport {

@@ -2,8 +2,9 @@
 //! only what clients saw, and what the operator did.
 //!
 //! - `promised-data`: a member that is ready, or serves a linearizable read, has all keys that were promised. Only an
-//!   undetected rollback excuses a loss, and once the members have met again, they agree on what was lost. A forced or
-//!   restored cluster has no lower term than clients have seen of its source.
+//!   undetected rollback excuses the loss of a write, and only until a quorum of the disks has that write. Once the
+//!   members have met again, they agree on what was lost. A forced or restored cluster has no lower term than clients
+//!   have seen of its source. A member that has exited because its data must not vote is not heard again.
 //! - `split-brain`: two clusters do not both take writes [`SPLIT_TIME_MAX`] after they met, unless the operator forced
 //!   or restored one, or founded one beside the other on purpose. No link is ever cut, so they have met once the
 //!   younger one serves and the operator has started the members of the older one.
@@ -18,7 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use detcd_sim::check::{Finding, Source, Violation};
+use detcd_sim::check::{Finding, ServerExcuse, Source, Violation};
 use detcd_sim::finding;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
@@ -39,6 +40,10 @@ pub struct Promises {
     pub disturbed_at: Nanos,
     failed_probes: BTreeMap<MachineId, u32>,
     identity: Identity,
+    /// The machines whose last process has exited because its data must not vote.
+    barred: BTreeSet<MachineId>,
+    /// The excuses that were used, once for each use.
+    pub excuses: Vec<ServerExcuse>,
 }
 
 #[derive(Clone, Copy)]
@@ -59,6 +64,8 @@ struct Cluster {
     lost: BTreeSet<u64>,
     /// The time that each undetected rollback has undone, until it is known which keys were lost.
     rollbacks: BTreeMap<MachineId, RangeInclusive<Nanos>>,
+    /// The keys that a quorum of the disks has had since the last rollback or clone.
+    on_quorum: BTreeSet<u64>,
     /// From when on ready members must agree on those keys.
     reunited_at: Option<Nanos>,
     /// The highest term in a response of this cluster.
@@ -75,9 +82,19 @@ impl Promises {
     pub fn note_fault(&mut self, now: Nanos) {
         self.disturbed_at = now;
         if let Some(Twins { cluster, clone, taken_at, .. }) = self.identity.note_fault(now) {
+            self.excuses.push(ServerExcuse::EitherTwin);
             self.clusters[cluster].rollbacks.insert(clone, taken_at..=Nanos::MAX);
             self.clusters[cluster].reunited_at = None;
         }
+    }
+
+    /// Judges that a peer has received a frame from the member on `machine`.
+    pub fn note_frame(&self, now: Nanos, machine: MachineId) -> Result<(), Violation> {
+        if !self.barred.contains(&machine) {
+            return Ok(());
+        }
+        let finding = finding!("is heard by a peer").although(Source::History, "it has exited because of its data");
+        Err(finding.by(machine).safety("promised-data", now))
     }
 
     pub fn observe(&mut self, now: Nanos, seen: Seen) -> Result<(), Violation> {
@@ -94,17 +111,33 @@ impl Promises {
                 self.clusters.push(cluster);
                 Ok(())
             }
+            Seen::Returned if self.are_two_serving(now) => Ok(()),
             Seen::Returned => {
                 self.disturbed_at = now;
                 Ok(())
             }
-            Seen::Cloned { .. } | Seen::Exited { .. } => Ok(()),
+            Seen::Exited { .. } => Ok(()),
+            Seen::Starting { machine, is_barred } => {
+                self.barred.remove(&machine);
+                self.barred.extend(is_barred.then_some(machine));
+                Ok(())
+            }
+            Seen::Cloned { cluster, is_original_down, .. } => {
+                self.excuses.extend(is_original_down.then_some(ServerExcuse::EitherTwin));
+                self.clusters[cluster].on_quorum.clear();
+                Ok(())
+            }
+            Seen::OnQuorum { cluster, keys } => {
+                self.clusters[cluster].on_quorum.extend(keys);
+                Ok(())
+            }
             Seen::HostReused { cluster, former } => {
                 self.clusters[cluster].beside = Some(former);
                 Ok(())
             }
             Seen::RolledBack { cluster, machine, to } => {
                 self.clusters[cluster].rollbacks.insert(machine, to..=now);
+                self.clusters[cluster].on_quorum.clear();
                 self.clusters[cluster].reunited_at = None;
                 Ok(())
             }
@@ -127,10 +160,12 @@ impl Promises {
                 cluster.keys.push(Write { key, sent_at, acknowledged_at: now });
                 cluster.term = cluster.term.max(term);
                 cluster.last_write = cluster.last_write.max(Some((sent_at, machine)));
-                self.check_writers().map_err(violation("split-brain"))
+                self.check_writers(sent_at).map_err(violation("split-brain"))
             }
             Seen::Read { cluster, machine, keys, asked_at, claim } => {
-                let lacks = self.clusters[cluster].check_keys(&keys, asked_at);
+                let cluster = &mut self.clusters[cluster];
+                self.excuses.extend(cluster.promised(asked_at).find_map(|write| cluster.excuse_for(&write)));
+                let lacks = cluster.check_keys(&keys, asked_at);
                 lacks
                     .map_err(|what| Finding::from(claim).but(Source::History, what).by(machine))
                     .map_err(violation("promised-data"))
@@ -138,6 +173,7 @@ impl Promises {
             Seen::Probed { machine, health } => {
                 let failed = self.failed_probes.entry(machine).or_default();
                 *failed = if health.is_ok() { 0 } else { *failed + 1 };
+                self.excuses.extend((1..=FAILED_PROBES_MAX).contains(failed).then_some(ServerExcuse::FailedProbe));
                 let health = if *failed > FAILED_PROBES_MAX { health } else { Ok(()) };
                 let detail = |body| {
                     finding!("is ready")
@@ -149,7 +185,14 @@ impl Promises {
         }
     }
 
-    fn check_writers(&self) -> Result<(), Finding> {
+    /// Returns whether two clusters take writes side by side. They then need no further member to meet.
+    fn are_two_serving(&self, now: Nanos) -> bool {
+        let Some(first) = self.clusters.last().and_then(|newest| newest.keys.first()) else { return false };
+        let since = self.disturbed_at.max(first.acknowledged_at).max(now.saturating_sub(SECOND));
+        self.clusters.iter().filter(|it| it.last_write.is_some_and(|(sent_at, _)| sent_at > since)).count() > 1
+    }
+
+    fn check_writers(&mut self, sent_at: Nanos) -> Result<(), Finding> {
         let writers = self.clusters.iter().enumerate().filter(|(_, cluster)| cluster.origin == Origin::Flags);
         let writers: Vec<_> = writers
             .filter_map(|(number, it)| Some((number, it.keys.first()?.acknowledged_at, it.last_write?)))
@@ -157,9 +200,15 @@ impl Promises {
         for (place, (number, serves_since, younger)) in writers.iter().enumerate() {
             let met_at = self.disturbed_at.max(*serves_since);
             let beside = self.clusters[*number].beside;
-            for (_, _, older) in writers[..place].iter().filter(|(other, ..)| Some(*other) != beside) {
-                let split_ns = older.0.min(younger.0).saturating_sub(met_at);
-                if split_ns > SPLIT_TIME_MAX {
+            for (other, _, older) in &writers[..place] {
+                let both_wrote_at = older.0.min(younger.0);
+                let split_ns = both_wrote_at.saturating_sub(met_at);
+                let is_split = both_wrote_at > (*serves_since).max(sent_at.saturating_sub(SECOND));
+                if Some(*other) == beside {
+                    self.excuses.extend(is_split.then_some(ServerExcuse::ReusedHost));
+                } else if split_ns <= SPLIT_TIME_MAX {
+                    self.excuses.extend(is_split.then_some(ServerExcuse::NotMetYet));
+                } else {
                     let (one, other, ms) = (older.1, younger.1, split_ns / MS);
                     return Err(finding!("the clusters of {one} and {other} both take writes {ms} ms after they met")
                         .about(one)
@@ -176,13 +225,21 @@ impl Cluster {
         self.keys.iter().copied().take_while(move |write| write.acknowledged_at < before)
     }
 
-    fn may_be_lost(&self, write: &Write) -> bool {
-        self.rollbacks.values().any(|undone| write.acknowledged_at >= *undone.start() && write.sent_at <= *undone.end())
+    /// Returns why `write` may be lost, if it may.
+    fn excuse_for(&self, write: &Write) -> Option<ServerExcuse> {
+        let mut rollbacks = self.rollbacks.values();
+        let undone =
+            rollbacks.find(|undone| write.acknowledged_at >= *undone.start() && write.sent_at <= *undone.end())?;
+        match *undone.end() {
+            _ if self.on_quorum.contains(&write.key) => None,
+            Nanos::MAX => Some(ServerExcuse::Clone),
+            _ => Some(ServerExcuse::Rollback),
+        }
     }
 
     fn check_keys(&mut self, keys: &BTreeSet<u64>, asked_at: Nanos) -> Result<(), String> {
         let absent = self.promised(asked_at).filter(|write| !keys.contains(&write.key));
-        let (excused, missing): (Vec<Write>, Vec<Write>) = absent.partition(|write| self.may_be_lost(write));
+        let (excused, missing): (Vec<Write>, Vec<Write>) = absent.partition(|write| self.excuse_for(write).is_some());
         if let Some(Write { key, acknowledged_at, .. }) = missing.first() {
             let count = missing.len();
             let all = self.promised(asked_at).count();

@@ -3,6 +3,7 @@
 
 use std::pin::pin;
 
+use detcd_sim::check::ServerExcuse;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth, permille};
 use flate2::{Compression, write::GzEncoder};
@@ -197,10 +198,11 @@ pub(super) async fn call(clients: &Clients, machine: MachineId, draw: u64) -> Op
     // A member that is stopping may fail any call.
     let Machine { signalled_at, process: now_running, .. } = clients.world().lock().machines[machine];
     let is_stopping = signalled_at.is_some() || now_running != process || !clients.world().members().contains(&machine);
-    let is_excused = found == Reaction::Failed && is_stopping;
     if found == expected {
         clients.world().mark("server: unusual frames were handled");
-    } else if !is_excused {
+    } else if found == Reaction::Failed && is_stopping {
+        clients.world().excuse(ServerExcuse::StoppingMember);
+    } else {
         clients.malformed(format!("{machine} reacts to the frames {rest:x?} with {found:?} instead of {expected:?}"));
     }
     Some(())

@@ -49,7 +49,7 @@ use bytes::Bytes;
 use detcd_core::StoreView;
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
-use detcd_sim::check::ViolationKind;
+use detcd_sim::check::{ServerExcuse, ViolationKind};
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth, permille};
@@ -214,6 +214,7 @@ async fn run_attempts(
             Err(DrillError::Failed(why)) if attempt < ATTEMPTS_MAX => {
                 world.emit(Event::Noted(why));
                 world.mark("server: a drill was repeated");
+                world.excuse(ServerExcuse::DrillRepeated);
                 sleep(RETRY_INTERVAL).await;
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Collects the members' log lines, for the trace and to learn when a member says that it is ready.
+//! Collects the members' log lines, for the trace and to learn when a member is ready or gives advice.
 
 use std::fmt::{Debug, Write as _};
 
@@ -17,10 +17,14 @@ pub(crate) struct Logs {
 struct Line {
     message: String,
     fields: Option<String>,
+    advice: Option<String>,
 }
 
 impl Visit for Line {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
+        if ["next-step", "hint"].contains(&field.name()) {
+            self.advice = Some(format!("{value:?}"));
+        }
         let written = match (field.name(), &mut self.fields) {
             ("message", _) => write!(self.message, "{value:?}"),
             (name, Some(fields)) => write!(fields, " {name}={value:?}"),
@@ -48,6 +52,13 @@ impl Subscriber for Logs {
             process
                 .world
                 .emit(Event::Logged(machine, format!("{} {}{fields}", event.metadata().level(), line.message)));
+        }
+        if let Some(advice) = line.advice {
+            process.on_machine(|machine| {
+                if !machine.advice.contains(&advice) {
+                    machine.advice.push(advice);
+                }
+            });
         }
         if line.message == detcd::process::READY {
             process.on_machine(|machine| machine.is_ready = true);

@@ -19,7 +19,7 @@ use detcd_sim::prng::Prng;
 use detcd_sim::sorted::SortedMap;
 
 pub(super) const DIR: &str = "\0dir";
-pub(super) const LINK: &str = "\0link";
+pub(crate) const LINK: &str = "\0link";
 
 pub(crate) struct Volume {
     pub drive: Drive,

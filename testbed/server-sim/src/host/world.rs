@@ -11,7 +11,7 @@ use detcd_core::config::{AutoCompaction, CLUSTER_VERSION};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::LogIndex;
 use detcd_core::{NodeStatus, Phase, Role, StoreView};
-use detcd_sim::check::{Finding, ViolationKind};
+use detcd_sim::check::{Finding, ServerExcuse, ViolationKind};
 use detcd_sim::clock::Clock;
 use detcd_sim::faults::Hits;
 pub(crate) use detcd_sim::history::MS;
@@ -156,6 +156,8 @@ pub(crate) struct Machine {
     pub looks_up_until: Nanos,
     /// Whether the member's process has logged that it is ready.
     pub is_ready: bool,
+    /// The advice that its processes have logged, until the operator clears it.
+    pub advice: Vec<String>,
     /// Sends termination signals to the running process.
     pub signals: Option<tokio::sync::mpsc::UnboundedSender<()>>,
     /// When the running process was first sent a signal.
@@ -227,6 +229,7 @@ impl World {
             dns_errors: Vec::new(),
             looks_up_until: 0,
             is_ready: false,
+            advice: Vec::new(),
             signals: None,
             signalled_at: None,
         };
@@ -273,6 +276,11 @@ impl World {
     /// Returns the election timeout of the member on `machine`, by that machine's clock.
     pub fn election_timeout(&self, machine: MachineId) -> Nanos {
         detcd_core::time::nanos(self.amendments().nodes[machine].election_timeout)
+    }
+
+    /// Counts one use of an excuse.
+    pub fn excuse(&self, excuse: ServerExcuse) {
+        self.mark(excuse.text());
     }
 
     /// Ends the run.

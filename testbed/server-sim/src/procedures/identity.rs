@@ -34,6 +34,8 @@ impl Operator {
         self.note(format!("boots a copy of the disk of {original} on {clone}"));
         self.swap_volume(clone, disk);
         self.report(Seen::Cloned { cluster, original, clone, taken_at, is_original_down: !down.is_empty() });
+        let machines_of = |member: &MachineId| if *member == original { vec![original, clone] } else { vec![*member] };
+        let survey = self.survey_disks(members.iter().map(machines_of).collect());
         let listed: Vec<MachineId> = members.iter().map(|it| if *it == original { clone } else { *it }).collect();
         self.start(clone, Unit { named_after: Some(original), exits: MARKED, ..self.unit(&listed) });
         if !down.is_empty() {
@@ -52,6 +54,7 @@ impl Operator {
         self.retry(one_stays_down).await?;
         let has_clone_won = !has_exited(clone);
         self.stop(clone).await;
+        drop(survey);
         self.report(Seen::Reunited { cluster });
         if has_clone_won {
             self.world.mark("operator: a clone stayed, and was moved to the member's machine");

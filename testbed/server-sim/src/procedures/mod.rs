@@ -6,6 +6,7 @@
 //! An error of a procedure is a broken promise. `check::promises` judges the data.
 
 mod calls;
+mod disks;
 mod identity;
 mod load;
 mod members;

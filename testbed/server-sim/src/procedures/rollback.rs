@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use detcd_core::Role;
+use detcd_core::types::Term;
 use detcd_sim::disk::Disk;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
@@ -43,24 +45,43 @@ impl Operator {
         let stopped = self.power_off_all(lagging.as_slice());
         self.write_burst(members[0]).await?;
 
+        let leadership = self.leadership(intact);
         self.power_off_all(rolled_back);
         for DiskSnapshot { machine, taken_at, disk } in snapshots {
             self.note(format!("rolls back the disk of {machine}"));
             self.swap_volume(machine, disk);
             self.report(Seen::RolledBack { cluster, machine, to: taken_at });
         }
+        let survey = self.survey_disks(members.iter().map(|machine| vec![*machine]).collect());
         let unit = Unit { replaces_itself: self.chance(400), exits: MARKED, ..self.unit(&members) };
         let running: Vec<MachineId> = intact.iter().copied().filter(|it| Some(*it) != lagging).collect();
         self.start_in_any_order(rolled_back.iter().map(|machine| (*machine, unit.clone())).collect()).await;
-        self.pause(2 * SECOND).await;
+        let returned_at = self.world.now();
+        self.pause(if self.chance(500) { 2 * SECOND } else { 8 * SECOND }).await;
+        // A leader resigns without a quorum, so one whose quorum needs the rolled-back member has heard from it.
+        if let Some((leader, _)) = leadership
+            && running.len() <= members.len() / 2
+            && self.world.now() - returned_at > 3 * self.world.election_timeout(leader)
+            && self.leadership(intact) == leadership
+        {
+            self.report(Seen::RollbackDetected { cluster, machine: rolled_back[0] });
+        }
         // The members with the last writes may be down when the lagging one returns.
         let rebooting = self.power_off_all(if self.chance(700) { &running } else { &[] });
         self.start_in_any_order(stopped).await;
         self.pause(8 * SECOND).await;
         self.start_in_any_order(rebooting).await;
         sleep(DETECTION_TIME).await;
+        drop(survey);
         self.report(Seen::Reunited { cluster });
         self.replace_marked().await
+    }
+
+    /// Returns the newest leader among `machines`, and its term.
+    fn leadership(&self, machines: &[MachineId]) -> Option<(MachineId, Term)> {
+        let status = |machine: &MachineId| Some((*machine, self.world.lock().machines[*machine].status?));
+        let leaders = machines.iter().filter_map(status).filter(|(_, status)| status.role == Role::Leader);
+        leaders.map(|(machine, status)| (machine, status.term)).max_by_key(|(_, term)| *term)
     }
 
     /// Lets the log grow, and sometimes the term.

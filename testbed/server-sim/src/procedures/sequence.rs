@@ -1,10 +1,10 @@
 //! Performs `server.operator.sequence` on the simulated hosts. [`detcd_history::sequence`] judges the data.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use detcd_core::api::{Request, Response};
-use detcd_history::sequence::{self, HostFlags, Hosts};
+use detcd_history::sequence::{self, Advisers, HostFlags, Hosts};
 use detcd_sim::check::Violation;
 use detcd_sim::disk::Disk;
 use detcd_sim::history::{Nanos, Outcome};
@@ -26,6 +26,8 @@ use crate::host::world::{World, sleep, within};
 struct Simulated {
     operator: Rc<Operator>,
     idle_connections: RefCell<SortedMap<MachineId, Connection>>,
+    /// Whether the sequence has ended. Later writes are not among the operations of the run.
+    has_ended: Cell<bool>,
 }
 
 fn fail(world: &World, Violation { kind, checker, finding, .. }: Violation) {
@@ -35,20 +37,30 @@ fn fail(world: &World, Violation { kind, checker, finding, .. }: Violation) {
 pub(super) async fn run(operator: &Rc<Operator>) {
     let world = &operator.world;
     operator.found(Origin::Flags);
-    let hosts = Simulated { operator: Rc::clone(operator), idle_connections: RefCell::default() };
+    let hosts =
+        Simulated { operator: Rc::clone(operator), idle_connections: RefCell::default(), has_ended: false.into() };
     let performer = Rc::new(sequence::Operator::new(hosts, world.plan.founders));
     for host in MachineId::first(world.plan.founders) {
         let performer = Rc::clone(&performer);
         spawn(async move { fail(&performer.hosts.operator.world, performer.write(host).await) });
     }
-    match Box::pin(performer.perform(&operator.spec.sequence)).await {
-        Err(violation) => fail(world, violation),
-        Ok(summary) => world.mark(match summary.missing {
-            Some(0) => "sequence: all writes are served",
-            Some(_) => "sequence: a disk has writes that are not served",
-            None => "sequence: nobody serves",
-        }),
+    if let Err(violation) = Box::pin(perform(&performer)).await {
+        fail(world, violation);
     }
+    performer.take_excuses().into_iter().for_each(|excuse| world.excuse(excuse));
+}
+
+async fn perform(performer: &sequence::Operator<Simulated>) -> Result<(), Violation> {
+    let operator = &performer.hosts.operator;
+    let summary = Box::pin(performer.perform(&operator.spec.sequence)).await?;
+    operator.world.mark(match summary.missing {
+        Some(0) => "sequence: all writes are served",
+        Some(_) => "sequence: a disk has writes that are not served",
+        None => "sequence: nobody serves",
+    });
+    performer.hosts.has_ended.set(true);
+    operator.note("follows the members' advice".into());
+    Box::pin(performer.follow_advice(summary)).await
 }
 
 impl Simulated {
@@ -72,13 +84,16 @@ impl Hosts for Simulated {
 
     fn begin(&self, step: &HostStep) {
         self.operator.note(format!("does `{step}`"));
-        if let HostStep::On(act, ..) = step {
+        if let HostStep::On(act, ..) = step
+            && !self.has_ended.get()
+        {
             self.operator.world.mark(act.mark());
         }
     }
 
     fn start(&self, host: MachineId, flags: &HostFlags) {
         self.idle_connections.borrow_mut().remove(&host);
+        self.operator.world.lock().machines[host].advice.clear();
         self.operator.start(host, self.unit(flags));
     }
 
@@ -129,7 +144,7 @@ impl Hosts for Simulated {
             Some(connection) => connection,
             None => self.operator.connect(host).await.ok()?.connection,
         };
-        let response = if let Request::Txn(_) = request {
+        let response = if matches!(request, Request::Txn(_)) && !self.has_ended.get() {
             let outcome = Box::pin(clients.call(&mut connection, clients.new_op(), request)).await;
             let Outcome::Ok(response) = outcome else { return None };
             response
@@ -140,5 +155,18 @@ impl Hosts for Simulated {
         };
         self.idle_connections.borrow_mut().insert(host, connection);
         Some(response)
+    }
+}
+
+impl Advisers for Simulated {
+    fn advice(&self, host: MachineId) -> Vec<String> {
+        let mut advice = self.operator.service(host).exits();
+        advice.dedup();
+        advice.extend(self.operator.world.lock().machines[host].advice.clone());
+        advice
+    }
+
+    async fn verify(&self, hosts: &[MachineId]) -> Result<MachineId, String> {
+        Box::pin(self.operator.verify(hosts)).await
     }
 }

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use detcd_core::config::CLUSTER_VERSION;
-use detcd_sim::check::ViolationKind;
+use detcd_sim::check::{ServerExcuse, ViolationKind};
 use detcd_sim::disk::Disk;
 use detcd_sim::finding;
 use detcd_sim::history::Nanos;
@@ -133,6 +133,10 @@ impl Service {
         self.exits.borrow().iter().filter(|exit| exit.contains(text)).count()
     }
 
+    pub fn exits(&self) -> Vec<String> {
+        self.exits.borrow().clone()
+    }
+
     pub fn forget_exits(&self) {
         self.exits.take();
     }
@@ -167,6 +171,7 @@ impl Operator {
 
     async fn supervise(self: Rc<Self>, machine: MachineId, service: Rc<Service>) {
         let world = &self.world;
+        let mut is_marked = false;
         loop {
             world.wait_until(Nanos::MAX, || world.lock().machines[machine].downs == 0).await;
             if service.is_stopped.get() {
@@ -175,7 +180,11 @@ impl Operator {
             let mounted = world.lock().machines[machine].volume.mounted_over.take();
             if let Some(disk) = mounted {
                 self.swap_volume(machine, disk);
+                is_marked = false;
             }
+            let Unit { replaces_itself, forces, .. } = *service.unit.borrow();
+            is_marked &= !replaces_itself && !forces;
+            self.report(Seen::Starting { machine, is_barred: is_marked });
             let arguments = self.prepare(machine, &service.unit.borrow());
             let exit = run_process(world, machine, arguments).await;
             if !matches!(exit, Exit::Killed | Exit::Signalled) {
@@ -183,6 +192,8 @@ impl Operator {
                 if !service.unit.borrow().may_exit_with(&exit) {
                     return world.fail(ViolationKind::Crash, "procedures", finding!("exited: {exit}").by(machine));
                 }
+                world.excuse(ServerExcuse::ExpectedExit);
+                is_marked |= MARKED.iter().any(|text| exit.contains(text));
                 let cluster = service.unit.borrow().cluster;
                 if exit.contains(ROLLED_BACK) {
                     self.report(Seen::RollbackDetected { cluster, machine });

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use detcd_core::StoreView;
 use detcd_core::types::NodeId;
+use detcd_sim::check::ServerExcuse;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Mistake;
 
@@ -78,7 +79,7 @@ impl Operator {
         if !lacks_id() || !view(&founders[0]).members().any(|member| former.has_removed(NodeId(member.id))) {
             return Ok(());
         }
-        self.world.mark("operator: founders with removed IDs got their incarnation ID first");
+        self.world.excuse(ServerExcuse::RemovedFounders);
         self.retry(async || if lacks_id() { Err("the founders have no incarnation ID".into()) } else { Ok(()) }).await
     }
 
@@ -136,6 +137,8 @@ impl Operator {
         self.start(machine, Unit { adds_itself: true, exits, ..self.unit(&members).joining() });
         self.world.lock().tended.push(machine);
         self.settle().await?;
+        // It has joined, so its join can no longer be outdated.
+        self.edit(machine, |unit| unit.exits = FAILED_JOINS);
         // The other procedures expect that a removed member exits.
         let members = self.world.members();
         self.edit(machine, |unit| unit.listed = members.clone());

@@ -115,6 +115,9 @@ fn only_an_undetected_rollback_excuses_a_loss_and_reunited_members_agree_on_it()
     assert!(passes(vec![read(&[1, 4]), read(&[1, 2, 4])]));
     assert!(!passes(vec![read(&[2, 4])]), "the snapshot has it");
     assert!(!passes(vec![read(&[1, 2])]), "it was written after the rollback");
+    let on_quorum = |keys: &[u64]| Seen::OnQuorum { cluster: 0, keys: keys.iter().copied().collect() };
+    assert!(passes(vec![on_quorum(&[1, 4]), read(&[1, 4])]));
+    assert!(!passes(vec![on_quorum(&[1, 2]), read(&[1, 4])]), "the intact members have it");
     assert!(!passes(vec![Seen::RollbackDetected { cluster: 0, machine }, read(&[1, 4])]));
     assert!(passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 4]), read(&[1, 4])]));
     assert!(!passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 4]), read(&[1, 2, 4])]));

@@ -48,3 +48,13 @@ fn every_excuse_is_counted() {
     assert_eq!(uncounted_excuses(&[Source::new("sim/src/check/a.rs", text)]), ["B"]);
     expect_none("excuses that no checker counts", &uncounted_excuses(&tree()));
 }
+
+#[test]
+fn every_excuse_of_the_server_level_is_counted() {
+    let tree = tree();
+    let code: String = tree.iter().map(Source::code_without_tests).collect();
+    let list = tree.iter().find(|source| source.path == "sim/src/check/server_excuses.rs").expect("it exists");
+    let declared = list.text.lines().filter_map(|line| Some(line.trim_start().split_once(" = \"")?.0));
+    let uncounted = declared.filter(|name| !code.contains(&format!("ServerExcuse::{name})")));
+    expect_none("excuses that no checker counts", &Vec::from_iter(uncounted.map(String::from)));
+}

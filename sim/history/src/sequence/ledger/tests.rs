@@ -1,0 +1,140 @@
+use super::*;
+
+const M1: MachineId = MachineId::at(0);
+const M2: MachineId = MachineId::at(1);
+
+fn write(ledger: &mut Ledger, host: MachineId, keys: &[u64]) -> Option<&'static str> {
+    ledger.served(host, 5, keys.iter().copied().collect(), |_| false).err().map(|(checker, _)| checker)
+}
+
+fn running() -> Ledger {
+    let mut ledger = Ledger::new(3);
+    MachineId::first(3).for_each(|host| ledger.started(host, 0, false));
+    for host in MachineId::first(3) {
+        assert_eq!(write(&mut ledger, host, &[1]), None);
+        ledger.listed(host, 1, 5, MachineId::first(3).collect());
+    }
+    ledger
+}
+
+fn reinstall(ledger: &mut Ledger, host: MachineId) {
+    ledger.stopping(host);
+    ledger.replace_disk(host, None);
+    ledger.started(host, 6, false);
+}
+
+#[test]
+fn a_disk_keeps_its_keys_and_only_an_unguarded_founder_starts_empty() {
+    assert_eq!(write(&mut running(), M1, &[2]), Some("promised-data"));
+    for (has_quorum, expected) in [(true, Some("split-brain")), (false, None)] {
+        let mut ledger = running();
+        if !has_quorum {
+            ledger.stopping(M2);
+        }
+        ledger.configure(M1, &[Setting::List(Vec::new())]);
+        reinstall(&mut ledger, M1);
+        assert_eq!(write(&mut ledger, M1, &[2]), expected);
+    }
+}
+
+#[test]
+fn a_killed_sole_founder_is_guarded_once_its_peers_dial_again() {
+    for (start, expected) in [(REDIAL_WITHIN - 1, None), (REDIAL_WITHIN, Some("split-brain"))] {
+        let mut ledger = running();
+        ledger.configure(M1, &[Setting::List(Vec::new())]);
+        ledger.stopping(M1);
+        ledger.stopped(M1, 0, false);
+        ledger.replace_disk(M1, None);
+        ledger.started(M1, start, false);
+        assert_eq!(write(&mut ledger, M1, &[2]), expected);
+    }
+}
+
+#[test]
+fn a_founder_that_has_answered_no_write_is_not_empty_but_one_that_was_wiped_is() {
+    for (is_wiped, must_serve) in [(false, false), (true, true)] {
+        let mut ledger = Ledger::new(2);
+        MachineId::first(2).for_each(|host| ledger.started(host, 0, false));
+        assert_eq!(write(&mut ledger, M2, &[1]), None);
+        ledger.listed(M2, 1, 5, vec![M1, M2]);
+        if is_wiped {
+            reinstall(&mut ledger, M1);
+        }
+        assert_eq!(write(&mut ledger, M2, &[1, 2]), None);
+        reinstall(&mut ledger, M2);
+        assert_eq!(ledger.why_somebody_must_serve().is_some(), must_serve);
+    }
+}
+
+#[test]
+fn a_late_founder_may_have_data_without_any_later_write() {
+    let mut ledger = Ledger::new(2);
+    ledger.started(M2, 0, false);
+    assert_eq!(write(&mut ledger, M2, &[1]), None);
+    ledger.listed(M2, 1, 5, vec![M1, M2]);
+    ledger.started(M1, 6, false);
+    reinstall(&mut ledger, M2);
+    assert_eq!(ledger.why_somebody_must_serve(), None);
+}
+
+#[test]
+fn a_sole_founder_must_serve_until_its_former_cluster_does() {
+    let mut ledger = running();
+    ledger.stopping(MachineId::at(2));
+    ledger.configure(M1, &[Setting::List(Vec::new())]);
+    reinstall(&mut ledger, M1);
+    assert_eq!(write(&mut ledger, M1, &[2]), None);
+    ledger.listed(M1, 2, 7, vec![M1]);
+    assert!(ledger.why_somebody_must_serve().is_some());
+    assert_eq!(write(&mut ledger, M2, &[1, 3]), None);
+    assert_eq!(ledger.why_somebody_must_serve(), None);
+}
+
+#[test]
+fn images_of_removed_members_must_serve_unless_a_later_member_runs() {
+    let mut ledger = running();
+    assert_eq!(write(&mut ledger, M1, &[1, 2]), None);
+    for host in MachineId::first(3).skip(1) {
+        ledger.removed(host);
+        ledger.replace_disk(host, Some([1].into()));
+        assert_eq!(write(&mut ledger, host, &[1, 3]), None);
+        ledger.listed(host, 1, 5, MachineId::first(3).collect());
+    }
+    assert_eq!(ledger.why_somebody_must_serve(), None);
+    ledger.stopping(M1);
+    assert!(ledger.why_somebody_must_serve().is_some());
+}
+
+#[test]
+fn somebody_must_serve_with_a_quorum_or_when_all_are_empty() {
+    let mut ledger = running();
+    let must_serve = MachineId::first(3).map(|host| {
+        reinstall(&mut ledger, host);
+        ledger.why_somebody_must_serve().is_some()
+    });
+    assert_eq!(Vec::from_iter(must_serve), [true, false, true]);
+}
+
+#[test]
+fn a_sole_founder_must_stop_once_it_has_run_beside_its_former_cluster() {
+    for (beside, expected) in [(MEETING_TIME, None), (MEETING_TIME + 1, Some("split-brain"))] {
+        let mut ledger = running();
+        ledger.stopping(MachineId::at(2));
+        ledger.configure(M1, &[Setting::List(Vec::new())]);
+        reinstall(&mut ledger, M1);
+        assert_eq!(write(&mut ledger, M1, &[2]), None);
+        ledger.listed(M1, 2, 7, vec![M1]);
+        let mut write_at = |host, at, keys: &[u64]| ledger.served(host, at, keys.iter().copied().collect(), |_| false);
+        assert!(write_at(M2, 10, &[1, 3]).is_ok() && write_at(M2, 10 + beside, &[1, 3, 4]).is_ok());
+        assert_eq!(write_at(M1, 10 + beside, &[2, 5]).err().map(|(checker, _)| checker), expected);
+    }
+}
+
+#[test]
+fn each_history_is_represented_by_its_fullest_disk() {
+    let mut ledger = running();
+    assert_eq!(write(&mut ledger, M2, &[1, 2]), None);
+    assert_eq!((ledger.histories(), ledger.excuses.len()), (vec![M2], 0));
+    assert_eq!(write(&mut ledger, M1, &[1, 3, 4]), None);
+    assert_eq!((ledger.histories(), &ledger.excuses[..]), (vec![M1, M2], &[ServerExcuse::OtherHistory][..]));
+}
