@@ -34,6 +34,9 @@ pub use archive::ArchivePlan;
 pub use rollout::Rollout;
 pub use script::{Script, Throttle};
 
+/// Below this many operations a second, there may be nothing to commit, so the `progress` checker requires none.
+pub(crate) const STEADY_OPS_PER_SECOND: u64 = 20;
+
 /// The latency distribution and the crash behaviour of the disks in a run.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskOdds {

@@ -61,7 +61,7 @@ struct Cli {
     /// Write each bug's result into docs/reference/planted-bugs.md
     #[arg(long, conflicts_with_all = ["patch", "scenario"])]
     table: bool,
-    /// Do not stop at a failure, and count the seeds that reach the bug's lines, differ from the unpatched code, and fail
+    /// Go on after a failure, and count the seeds that reach the bug's lines, differ from the unpatched code, and fail
     #[arg(long, conflicts_with_all = ["resume", "shrink", "table", "jobs"])]
     measure: bool,
     /// Print one line of JSON for each bug

@@ -33,18 +33,17 @@ use super::{CheckConfig, Checker, Detail, Excuse, Excuses, Interest, SimulationC
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::observe::{Conditions, HostState, IoEvent, KernelEvent, Observation, Observed};
+use crate::plan::STEADY_OPS_PER_SECOND;
 use crate::sorted::SortedMap;
 
 const NAME: &str = "progress";
 
-/// Below this many operations a second, among them puts, there may be nothing to commit.
-pub(crate) const OPS_PER_SECOND_MIN: u64 = 20;
 /// With a lower weight of puts in the mix, there may be nothing to commit.
 const PUT_WEIGHT_MIN: u64 = 8;
 
 /// Returns whether entries must keep being committed under these conditions.
 pub(crate) fn is_required(config: &SimulationConfig, conditions: &Conditions) -> bool {
-    let has_load = config.ops_per_second >= OPS_PER_SECOND_MIN && config.put_weight >= PUT_WEIGHT_MIN;
+    let has_load = config.ops_per_second >= STEADY_OPS_PER_SECOND && config.put_weight >= PUT_WEIGHT_MIN;
     let is_ring_like = conditions.reaching_quorum.len() == conditions.voters;
     let can_free_space =
         conditions.has_only_full_disks && config.has_deletions && conditions.voters % 2 == 1 && is_ring_like;

@@ -39,7 +39,7 @@ detcd_core::marks! {
         /// disks, or all were emptied. A displaced founder does not count, nor does an image of a removed member beside
         /// another history.
         NoQuorum = "procedures: excused without a quorum",
-        /// Founders whose IDs a former cluster has removed get the time to agree on an incarnation ID before it returns.
+        /// Founders whose IDs a former cluster has removed may agree on an incarnation ID before it returns.
         RemovedFounders = "procedures: excused for removed founders",
 
         /// A member may exit within 6 s of a failed disk action, or of the end of a fault that slows it.

@@ -5,7 +5,6 @@
 
 use super::regimes::Regime;
 use super::short_runs::ShortRun;
-use crate::check::progress;
 use crate::faults::swarm::{self as swarm_faults, one_of};
 use crate::prng::{Choice, Prng, below, nth, permille};
 use crate::scenario::{
@@ -93,7 +92,7 @@ impl Scenario {
         short_run.apply(self);
         regime.apply(self, written);
         if let (Focus::LongPartition | Focus::FullDisks, Some(load)) = (focus, &mut self.workload) {
-            load.ops_per_second = Span::fixed(progress::OPS_PER_SECOND_MIN);
+            load.ops_per_second = Span::fixed(super::STEADY_OPS_PER_SECOND);
         }
     }
 

@@ -2,7 +2,7 @@
 //! their members ask each other and get late answers or none. The rules follow what the hosts really held.
 //!
 //! - **No second cluster.** A member founds one only with enough others that had no history and knew of no loss, while
-//!   no host that it lists has shown a history. It never does after it has been told of its own loss, until it has seen
+//!   no host that it lists has shown a history. It never does after a peer has reported its own loss, until it has seen
 //!   that all that data is gone.
 //! - **No data is given up** without `--auto-replace`, or unless a quorum of the others has answered with theirs.
 //! - **Nobody waits for ever.** Once all answers arrive, empty hosts that list just each other found a cluster. A
