@@ -15,21 +15,16 @@ use detcd_sim::scenario::sequence::{Act, HostStep, Setting};
 use super::{Hosts, Operator, Summary};
 
 /// The words by which members advise to force a new cluster, and to add a member again.
-const FORCE: &[&str] = &["--force-new-cluster"];
-const REPLACE: &[&str] = &[
-    "add it again",
-    "add it to that cluster again",
-    "add this one",
-    "member add",
-    "add the members",
-    "volume is mounted",
-];
+const FORCE: &[&str] = &["--force-new-cluster", MISPLACED];
+const REPLACE: &[&str] = &["add it again", "add it to that cluster", "add this one", "member add", "add the members"];
+/// A member on another one's directory cannot tell more. The operator knows where that came from.
+const MISPLACED: &str = "that this member's volume is mounted";
 
 /// Hosts whose members are detcd's.
 #[doc(hidden)]
 #[expect(async_fn_in_trait, reason = "all tasks run on one thread")]
 pub trait Advisers: Hosts {
-    /// Returns the errors and the advice that a service's members have printed since it was started.
+    /// Returns the errors and the advice that a service's members have printed since the sequence last started it.
     fn advice(&self, host: MachineId) -> Vec<String>;
     /// Returns the host whose directory `detcd verify` names among those of these stopped ones, or its error.
     async fn verify(&self, hosts: &[MachineId]) -> Result<MachineId, String>;
@@ -94,19 +89,26 @@ impl<H: Advisers> Operator<H> {
         }
         self.take(&step(Act::Force, newest)).await?;
         self.take(&step(Act::Expect, newest)).await?;
-        // A directory that was copied from another host has that one's peer URL.
-        if let Some([(listed, id)]) = self.members(newest).await.as_deref()
-            && *listed != newest
-        {
+        if self.misplaced_id(newest).await.is_some() {
             self.need_advice(&[newest], &["member update"])?;
-            let update = MemberUpdateRequest { id: *id, peer_ur_ls: vec![self.hosts.peer_url(newest)] };
-            self.hosts.call(newest, Request::MemberUpdate(update)).await;
         }
         Ok(newest)
     }
 
+    /// Returns the ID of a sole member that is listed at another host, from which its directory was copied.
+    async fn misplaced_id(&self, host: MachineId) -> Option<u64> {
+        match self.members(host).await?[..] {
+            [(listed, id)] if listed != host => Some(id),
+            _ => None,
+        }
+    }
+
     /// Removes the hosts that are not among `members`, and adds them again with empty disks.
     async fn replace_others(&self, mut members: Vec<MachineId>) -> Result<(), Violation> {
+        if let Some(id) = self.misplaced_id(members[0]).await {
+            let update = MemberUpdateRequest { id, peer_ur_ls: vec![self.hosts.peer_url(members[0])] };
+            self.hosts.call(members[0], Request::MemberUpdate(update)).await;
+        }
         let others = Vec::from_iter(MachineId::first(self.count).filter(|host| !members.contains(host)));
         for act in [Act::Wipe, Act::Remove] {
             for host in &others {

@@ -17,13 +17,13 @@ pub(crate) struct Logs {
 struct Line {
     message: String,
     fields: Option<String>,
-    advice: Option<String>,
+    advice: Vec<String>,
 }
 
 impl Visit for Line {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        if ["next-step", "hint"].contains(&field.name()) {
-            self.advice = Some(format!("{value:?}"));
+        if ["next-step", "hint", "reason"].contains(&field.name()) {
+            self.advice.push(format!("{value:?}"));
         }
         let written = match (field.name(), &mut self.fields) {
             ("message", _) => write!(self.message, "{value:?}"),
@@ -53,7 +53,7 @@ impl Subscriber for Logs {
                 .world
                 .emit(Event::Logged(machine, format!("{} {}{fields}", event.metadata().level(), line.message)));
         }
-        if let Some(advice) = line.advice {
+        for advice in line.advice {
             process.on_machine(|machine| {
                 if !machine.advice.contains(&advice) {
                     machine.advice.push(advice);

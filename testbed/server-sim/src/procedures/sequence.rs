@@ -93,7 +93,9 @@ impl Hosts for Simulated {
 
     fn start(&self, host: MachineId, flags: &HostFlags) {
         self.idle_connections.borrow_mut().remove(&host);
-        self.operator.world.lock().machines[host].advice.clear();
+        if !self.has_ended.get() {
+            self.operator.world.lock().machines[host].advice.clear();
+        }
         self.operator.start(host, self.unit(flags));
     }
 
