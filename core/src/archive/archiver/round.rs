@@ -291,6 +291,10 @@ impl Archiver {
             None => known.inspect(|_| self.lists_histories |= self.upkeep.distrust_unless_base_at(start)),
         };
         let has_grown = last.is_some() && end > start;
+        // A snapshot has replaced entries whose segments neither a round nor an audit has listed.
+        if self.log.run.is_some_and(|run| run.end.index < start) {
+            self.upkeep.distrust();
+        }
         self.set_run(run, has_grown && last.is_some_and(|last| last.after == last.since));
         backlog.discard_through(end);
         self.log.has_gap = last.is_none() && run.is_none();
