@@ -283,7 +283,8 @@ impl NodeObserver {
             );
         }
         // Term 1 has no leader. A later one shows that there was an election before this start.
-        let has_had_leader = self.cluster.has_seen_leader() || term.0 > 1;
+        // So does a member list that has yet to arrive, because a joining member gets it from the leader.
+        let has_had_leader = self.cluster.has_seen_leader() || term.0 > 1 || step.view.members().next().is_none();
         let has_lost_leader = leader == NodeId(0) && has_had_leader && phase.takes_part();
         if let Some(took) = self.leaderless.check(has_lost_leader, step.began) {
             let impasse = if phase == Phase::Repairing { Impasse::Unrepaired } else { Impasse::NoLeader };
