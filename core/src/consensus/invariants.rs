@@ -5,6 +5,11 @@ use crate::log::{Entry, HardState};
 use crate::types::{LogIndex, NodeId, Term, WriteId};
 
 impl Consensus {
+    /// Returns whether raft-rs knows of all durable entries.
+    pub(crate) fn knows_durable(&self) -> bool {
+        !self.outbox.has_unreported()
+    }
+
     /// Asserts the invariants at the end of a step, when every `Ready` has been taken. `writes` are the WAL writes that
     /// are not durable.
     pub(crate) fn verify(&self, writes: std::ops::RangeInclusive<WriteId>) {

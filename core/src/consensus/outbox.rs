@@ -74,6 +74,11 @@ impl Outbox {
         (self.durable_last.min(kept), self.durable_term, self.durable_vote)
     }
 
+    /// Returns whether raft-rs has yet to learn of durable entries, because a later write overwrites some of them.
+    pub(super) fn has_unreported(&self) -> bool {
+        self.unreported.is_some()
+    }
+
     /// Returns the lowest index that an outstanding write contains.
     fn first_in_flight(&self) -> Option<LogIndex> {
         self.in_flight.iter().filter_map(|write| write.entries).map(|(first, _)| first).min()

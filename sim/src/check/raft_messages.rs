@@ -93,7 +93,9 @@ impl Member {
                 // The refusal would wait for an fsync in progress.
                 let is_idle = self.tenure.has_answered && model.status.durable == model.status.last;
                 let is_voter = model.conf().voters.contains(&from) && model.counts(from, message.directory);
-                self.step.owes_refusal = is_pre_vote && term < own_term && is_idle && is_voter;
+                // A frame from before the first election has no incarnation ID, and may be dropped.
+                let is_outdated = is_pre_vote && term < own_term && message.log_term > Term(1);
+                self.step.owes_refusal = is_outdated && is_idle && is_voter;
                 if is_up_to_date && term >= own_term {
                     justify(term, Response::Grant { is_pre_vote });
                 }

@@ -41,7 +41,9 @@ impl Member {
             bytes += entry.data.len() as u64;
         }
         assert_eq!(bytes, self.store.unapplied_bytes, "the entries that wait for apply are counted");
-        assert_eq!(index, consensus.commit().min(consensus.durable().0), "each committed, durable entry is queued");
+        let due = consensus.commit().min(consensus.durable().0);
+        assert!(index <= due, "only committed, durable entries are queued");
+        assert!(index == due || !consensus.knows_durable(), "each committed, durable entry is queued");
         self.store.unapplied.len()
     }
 

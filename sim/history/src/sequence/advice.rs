@@ -12,7 +12,7 @@ use detcd_sim::finding;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::sequence::{Act, HostStep, Setting};
 
-use super::{Hosts, Operator, Summary};
+use super::{Hosts, Operator, Summary, WAIT_MAX};
 
 /// The words by which members advise to force a new cluster, and to add a member again.
 const FORCE: &[&str] = &["--force-new-cluster", MISPLACED];
@@ -58,7 +58,18 @@ impl<H: Advisers> Operator<H> {
             let idle = all.iter().filter(|host| !summary.serving.contains(host));
             idle.into_iter().try_for_each(|host| self.need_advice(&[*host], &[REPLACE, FORCE].concat()))?;
         }
-        self.replace_others(members).await?;
+        for host in all.iter().filter(|host| !members.contains(host)) {
+            self.take(&step(Act::Wipe, *host)).await?;
+        }
+        // A member that believes itself removed serves nobody, but the quorum may have needed its vote.
+        if !self.wait_for(members[0], WAIT_MAX).await {
+            self.need_advice(&members, FORCE)?;
+            members = vec![self.force(members[0]).await?];
+            for host in all.iter().filter(|host| **host != members[0]) {
+                self.take(&step(Act::Wipe, *host)).await?;
+            }
+        }
+        self.add_others(members).await?;
         all.into_iter().try_for_each(|host| self.check_keys(host, kept, &promised))
     }
 
@@ -103,17 +114,15 @@ impl<H: Advisers> Operator<H> {
         }
     }
 
-    /// Removes the hosts that are not among `members`, and adds them again with empty disks.
-    async fn replace_others(&self, mut members: Vec<MachineId>) -> Result<(), Violation> {
+    /// Removes the wiped hosts that are not among `members`, and adds them again.
+    async fn add_others(&self, mut members: Vec<MachineId>) -> Result<(), Violation> {
         if let Some(id) = self.misplaced_id(members[0]).await {
             let update = MemberUpdateRequest { id, peer_ur_ls: vec![self.hosts.peer_url(members[0])] };
             self.hosts.call(members[0], Request::MemberUpdate(update)).await;
         }
         let others = Vec::from_iter(MachineId::first(self.count).filter(|host| !members.contains(host)));
-        for act in [Act::Wipe, Act::Remove] {
-            for host in &others {
-                self.take(&step(act, *host)).await?;
-            }
+        for host in &others {
+            self.take(&step(Act::Remove, *host)).await?;
         }
         for host in others {
             self.take(&step(Act::Add, host)).await?;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use detcd_core::config::HEARTBEATS_PER_ELECTION_MIN;
 use detcd_core::time::nanos;
 use detcd_core::types::{LogIndex, NodeId};
-use detcd_core::{Effect, Instant, Note, Outputs, Role, StoreView};
+use detcd_core::{Effect, Instant, Note, Outputs, Phase, Role, StoreView};
 
 use super::{Cause, Step};
 use crate::check::{Excuse, Excuses, Finding, Topic};
@@ -77,7 +77,9 @@ impl Timers {
     ) -> Result<(), Finding> {
         if step.is_transition && step.out.notes.iter().any(|note| matches!(note, Note::Role { .. })) {
             self.acknowledged.clear();
-            (self.has_transferred, self.campaigned_at) = (false, None);
+            // A successor that is stopping, too, hands the leadership straight back. It is not tried again.
+            self.has_transferred &= step.status.phase == Phase::Stopping;
+            self.campaigned_at = None;
             self.check_role_change(step)?;
         } else if let Cause::Response { from, acknowledged: index @ LogIndex(1..), .. } = step.cause {
             let known = self.acknowledged.entry(from).or_default();

@@ -39,6 +39,9 @@ pub(crate) async fn send(connection: &mut Connection, request: Request) -> Resul
         Request::MemberRemove(it) => {
             client.member_remove(it.id).await.map(|_| Response::MemberRemove(Default::default()))
         }
+        Request::MemberUpdate(it) => {
+            client.member_update(it.id, it.peer_ur_ls).await.map(|_| Response::MemberUpdate(Default::default()))
+        }
         Request::MemberPromote(it) => {
             client.member_promote(it.id).await.map(|_| Response::MemberPromote(Default::default()))
         }
