@@ -67,7 +67,7 @@ impl<T> Selection<T> {
         // The marker proves a conflict that may be too old to see.
         let is_diverged = |dir: &Path| Marker::Diverged.is_set(dir);
         let conflicts = |(dir, other): &&(PathBuf, Source)| {
-            newest.source.lacks_history_of(other) || is_diverged(dir) && !is_diverged(&newest.dir)
+            newest.source.lacks_history_of(other) || is_diverged(dir) != is_diverged(&newest.dir)
         };
         match self.all.iter().find(conflicts) {
             None => Ok(()),
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_diverged_directory_is_refused_beside_a_newer_one_that_is_not() {
+    fn a_diverged_directory_is_refused_beside_one_that_is_not() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         let mut selection = Selection::new();
         for (id, dir) in (1..).zip(&dirs) {
@@ -214,6 +214,8 @@ mod tests {
             Marker::Diverged.set(dir.path(), true).expect("it is writable");
             assert_eq!(selection.check_history().is_err(), is_refused);
         }
+        Marker::Diverged.set(dirs[0].path(), false).expect("it is writable");
+        assert!(selection.check_history().is_err(), "only the newest has diverged");
     }
 
     #[test]
