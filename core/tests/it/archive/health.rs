@@ -192,3 +192,31 @@ fn an_object_that_alone_keeps_failing_is_bypassed_by_a_restore_and_replaced_by_i
     assert_ne!(names(&store, "bases").pop().unwrap(), rotten);
     leader.assert_archived(&store, &Keyring::default());
 }
+
+#[test]
+fn a_follower_that_skips_a_lost_segment_does_not_report_later_revisions() {
+    let mut store = Store::new();
+    let mut leader = Member::new(true);
+    let mut follower = Member::new(false);
+    let mut write = |ticks: u64, follows: bool, store: &mut Store| {
+        for _ in 0..ticks {
+            leader.put("value");
+            leader.tick_if(store, |_| true);
+            follower.put("value");
+            if follows {
+                follower.tick_if(store, |request| !matches!(request, Request::Put { .. }));
+            } else {
+                // As after a snapshot, its backlog lacks these entries.
+                follower.backlog = Backlog::new(BUFFER_BYTES);
+            }
+        }
+        follower.archiver.restorable().map(|point| point.revision)
+    };
+    let before = write(200, true, &mut store).expect("it has audited the archive");
+    write(200, false, &mut store);
+    let lost = names(&store, "log").into_iter().nth_back(1).expect("the leader has stored segments");
+    store.remove(&lost);
+    let after = write(100, true, &mut store);
+    let restorable = open(&store).spans().last().expect("it has a base").last.revision;
+    assert!(after.is_none_or(|revision| revision <= restorable), "{after:?} after {before}, of {restorable}");
+}
