@@ -131,9 +131,10 @@ impl MembersAgreeCheck {
         if !is_current {
             return Ok(());
         }
-        let (true, Some(removal)) = (self.released.contains(&own), self.removals.get(&own)) else {
+        if !self.released.contains(&own) {
             return Err(finding!("{machine} exited before any voter had applied its removal"));
-        };
+        }
+        let removal = &self.removals[&own];
         let conf = view.conf_state();
         let others = conf.voters.iter().filter(|id| **id != own).count();
         let heard = removal.confirmed_by.iter().filter(|id| !conf.learners.contains(id)).count();

@@ -13,6 +13,7 @@ detcd_core::marks! {
         /// for that member only if both of its disks have it.
         Clone = "promised-data: excused by a clone",
         /// After a sequence, a write need not be served if the operator has wiped or replaced all disks that showed it.
+        /// If that holds for all writes, there is no advice to follow.
         NoDiskLeft = "promised-data: excused without a disk",
         /// After a sequence that leaves several histories, the operator keeps one. The others' writes are not served.
         OtherHistory = "promised-data: excused in another history",
@@ -26,6 +27,7 @@ detcd_core::marks! {
         /// host was killed.
         UnguardedFounder = "split-brain: excused for an unguarded founder",
         /// Such a sole founder may take writes beside its former cluster for 10 s after the operator's last step.
+        /// There is no such bound if the operator has changed the members or put back a disk since the wipe.
         SecondFounder = "split-brain: excused for a second founder",
 
         /// Either a member or its clone may stay, if the member was down or a fault stopped any before they had met.
@@ -39,6 +41,10 @@ detcd_core::marks! {
         /// disks, or all were emptied. A displaced founder does not count, nor does an image of a removed member beside
         /// another history.
         NoQuorum = "procedures: excused without a quorum",
+        /// `detcd verify` may take two directories for different histories although clients have seen no difference.
+        VerifyRefuses = "procedures: excused a refused directory",
+        /// The operator may have to force a serving cluster if its quorum needed the members that served nobody.
+        ForcedAfterReplacement = "procedures: excused a lost quorum",
         /// Founders whose IDs a former cluster has removed may agree on an incarnation ID before it returns.
         RemovedFounders = "procedures: excused for removed founders",
 

@@ -15,7 +15,7 @@ use detcd_sim::scenario::sequence::{Act, HostStep, Setting};
 use super::{Hosts, Operator, Summary, WAIT_MAX};
 
 /// The words by which members advise to force a new cluster, and to add a member again.
-const FORCE: &[&str] = &["--force-new-cluster", MISPLACED];
+const FORCE: &[&str] = &["with --force-new-cluster", MISPLACED];
 const REPLACE: &[&str] = &["add it again", "add it to that cluster", "add this one", "member add", "add the members"];
 /// A member on another one's directory cannot tell more. The operator knows where that came from.
 const MISPLACED: &str = "that this member's volume is mounted";
@@ -64,6 +64,7 @@ impl<H: Advisers> Operator<H> {
         // A member that believes itself removed serves nobody, but the quorum may have needed its vote.
         if !self.wait_for(members[0], WAIT_MAX).await {
             self.need_advice(&members, FORCE)?;
+            self.ledger.borrow_mut().excuses.push(ServerExcuse::ForcedAfterReplacement);
             members = vec![self.force(members[0]).await?];
             for host in all.iter().filter(|host| **host != members[0]) {
                 self.take(&step(Act::Wipe, *host)).await?;
@@ -95,7 +96,13 @@ impl<H: Advisers> Operator<H> {
             given.push(host);
             match self.hosts.verify(&given).await {
                 Ok(named) => newest = named,
-                Err(_) => drop(given.pop()),
+                Err(why) => {
+                    given.pop();
+                    let mut ledger = self.ledger.borrow_mut();
+                    if why.contains("different histories") && ledger.are_related(kept, host) {
+                        ledger.excuses.push(ServerExcuse::VerifyRefuses);
+                    }
+                }
             }
         }
         self.take(&step(Act::Force, newest)).await?;

@@ -64,6 +64,8 @@ struct Disk {
     is_displaced: bool,
     /// Whether it came from an image or a backup after a member of this host was removed. It may have that one's ID.
     may_be_removed: bool,
+    /// Whether a backup was restored on another host since it last took a write. That cluster has not seen this member.
+    predates_restore: bool,
     /// If the operator has wiped a member's disk on this host, the last key that it showed.
     last_key_before: Option<u64>,
     /// When the first and the last write were sent that the cluster with that key took beside this sole founder, since
@@ -189,8 +191,16 @@ impl Ledger {
         let own = &mut self.hosts[host];
         let last_key = if own.disk.members.len() > 1 { own.disk.keys.last().copied() } else { None };
         let last_key_before = last_key.or(own.disk.last_key_before);
-        own.has_lost_data |= own.disk.may_have_data;
+        own.has_lost_data |= own.disk.may_have_data && !own.disk.predates_restore;
         own.disk = keys.map_or(Disk { last_key_before, ..Disk::default() }, with);
+    }
+
+    /// Notes that a host's disk has come from a backup. The restored cluster takes each empty member for a late one.
+    pub fn restored(&mut self, host: MachineId) {
+        for other in self.hosts.machines().filter(|other| *other != host) {
+            self.hosts[other].disk.predates_restore = true;
+            self.hosts[other].has_lost_data = false;
+        }
     }
 
     pub fn removed(&mut self, host: MachineId) {
@@ -245,6 +255,7 @@ impl Ledger {
         }
         let own = &mut self.hosts[host];
         own.disk.keys = keys;
+        own.disk.predates_restore = false;
         own.disk.may_have_data = true;
         own.served_at = Some(sent_at);
         if lost > 0 {

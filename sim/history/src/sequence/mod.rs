@@ -192,6 +192,7 @@ impl<H: Hosts> Operator<H> {
             Act::Restore => {
                 let Some(keys) = self.backup_keys.borrow().clone() else { return Ok(()) };
                 self.set_disk(host, None, Some(keys)).await;
+                self.ledger.borrow_mut().restored(host);
                 let flags = self.ledger.borrow().flags(host);
                 self.hosts.restore(host, &flags).await?;
             }

@@ -34,7 +34,7 @@ fn keys_on(disk: &Disk, token: &str) -> BTreeSet<u64> {
         Ok(disk.peek(name, offset, len))
     };
     let Some(newest) = inspect(&listing, &Keyring::default(), &read).newest else { return BTreeSet::new() };
-    // These runs neither delete nor compact.
+    // Clients do not delete. A restore may have compacted older keys, whose loss no rollback excuses.
     newest.view.events_since(2).filter_map(|event| str::from_utf8(&event.kv?.key).ok()?.parse().ok()).collect()
 }
 

@@ -171,7 +171,7 @@ impl Operator {
 
     async fn supervise(self: Rc<Self>, machine: MachineId, service: Rc<Service>) {
         let world = &self.world;
-        let mut is_marked = false;
+        let mut marker = None;
         loop {
             world.wait_until(Nanos::MAX, || world.lock().machines[machine].downs == 0).await;
             if service.is_stopped.get() {
@@ -180,11 +180,11 @@ impl Operator {
             let mounted = world.lock().machines[machine].volume.mounted_over.take();
             if let Some(disk) = mounted {
                 self.swap_volume(machine, disk);
-                is_marked = false;
+                marker = None;
             }
             let Unit { replaces_itself, forces, .. } = *service.unit.borrow();
-            is_marked &= !replaces_itself && !forces;
-            self.report(Seen::Starting { machine, is_barred: is_marked });
+            marker.take_if(|text| forces || replaces_itself && *text == ROLLED_BACK);
+            self.report(Seen::Starting { machine, is_barred: marker.is_some() });
             let arguments = self.prepare(machine, &service.unit.borrow());
             let exit = run_process(world, machine, arguments).await;
             if !matches!(exit, Exit::Killed | Exit::Signalled) {
@@ -193,7 +193,7 @@ impl Operator {
                     return world.fail(ViolationKind::Crash, "procedures", finding!("exited: {exit}").by(machine));
                 }
                 world.excuse(ServerExcuse::ExpectedExit);
-                is_marked |= MARKED.iter().any(|text| exit.contains(text));
+                marker = MARKED.iter().copied().find(|text| exit.contains(text)).or(marker);
                 let cluster = service.unit.borrow().cluster;
                 if exit.contains(ROLLED_BACK) {
                     self.report(Seen::RollbackDetected { cluster, machine });

@@ -138,3 +138,14 @@ fn each_history_is_represented_by_its_fullest_disk() {
     assert_eq!(write(&mut ledger, M1, &[1, 3, 4]), None);
     assert_eq!((ledger.histories(), &ledger.excuses[..]), (vec![M1, M2], &[ServerExcuse::OtherHistory][..]));
 }
+
+#[test]
+fn a_wiped_member_of_a_former_cluster_may_join_a_restored_one() {
+    let mut ledger = running();
+    ledger.replace_disk(M1, Some([1].into()));
+    ledger.restored(M1);
+    assert_eq!(write(&mut ledger, M1, &[1, 2]), None);
+    ledger.listed(M1, 1, 5, MachineId::first(3).collect());
+    [MachineId::at(2), M2, M1].into_iter().for_each(|host| reinstall(&mut ledger, host));
+    assert_eq!(ledger.why_somebody_must_serve(), None);
+}

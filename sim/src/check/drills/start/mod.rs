@@ -265,13 +265,17 @@ impl Search {
             return None;
         }
         let is_new = |other: &hosts::Host| {
-            let has_no_data = matches!(other.disk, Disk::Blank | Disk::Marked(_));
+            let has_no_data = match &other.disk {
+                Disk::Blank | Disk::Marked(_) => true,
+                Disk::Data(data) => data.incarnation == 0 && data.cluster == host.settings.cluster(),
+                Disk::RolledBack(_) => false,
+            };
             other.is_running && has_no_data && other.settings == host.settings
         };
         let listed = || host.settings.listed.iter().map(|other| &all[*other]);
         let may_forget = all.iter().all(is_new) || listed().all(|other| !other.knows_of_loss);
         if !host.settings.joins && listed().all(is_new) && may_forget {
-            return Some("the hosts that it lists are empty, and have the same flags");
+            return Some("the hosts that it lists have no history, and have the same flags");
         }
         // Which of several clusters a member joins is a guess.
         let lists = Vec::from_iter(self.hosts.peers(place).into_iter().filter_map(|peer| all[peer].member()));
