@@ -81,9 +81,11 @@ fn clients_log_in_defragment_and_request_progress_on_any_server() {
     if etcd::lacks_linux("`detcd-sim real`") {
         return;
     }
+    // Most watchers are denied, and few of the others request progress, so there must be many.
     let scenario = "nodes = 1\nphases = { warmup = 0, faults = '3s' }\nreal.flags = ['--no-such-flag=1']
         users = { users = 1, roles = 1, edits_per_minute = 600, guests_permille = 800 }
-        workload = { ops_per_second = 60, mix = { put = 4, watch = 2, admin = 1, hash = 1, others = 0 } }";
+        [workload]\nops_per_second = 60\nopen_watches_max = 200
+        mix = { put = 4, watch = 4, admin = 1, hash = 1, others = 0 }";
     for server in [launch::detcd()].into_iter().chain(etcd::peer("users on etcd")) {
         let directory = tempdir().expect("a directory");
         // etcd 3.7.4 has a race in the creation of watchers.
