@@ -202,12 +202,13 @@ fn a_follower_that_skips_a_lost_segment_does_not_report_later_revisions() {
         for _ in 0..ticks {
             leader.put("value");
             leader.tick_if(store, |_| true);
-            follower.put("value");
             if follows {
+                follower.put("value");
                 follower.tick_if(store, |request| !matches!(request, Request::Put { .. }));
             } else {
-                // As after a snapshot, its backlog lacks these entries.
-                follower.backlog = Backlog::new(BUFFER_BYTES);
+                // It gets a snapshot instead of the entry.
+                follower.state = leader.state.clone();
+                follower.with(|_, backlog, state| backlog.record(&Outputs::default(), state));
             }
         }
         follower.archiver.restorable().map(|point| point.revision)
