@@ -9,6 +9,7 @@ use detcd_core::{HaltReason, Instant};
 use tokio::sync::watch;
 
 use crate::config::stateful_set::StatefulSetConfig;
+use crate::logging::advice::LEAVE_WRONG_CLUSTER;
 use crate::logging::limited;
 use crate::os::urls::Url;
 
@@ -49,7 +50,7 @@ impl Meetings {
             "remote-peer-id" = %other.from,
             "remote-peer-urls" = other.member(other.from).map(|it| it.peer_urls.join(",")),
             "remote-peer-cluster-id" = %other.cluster,
-            "next-step" = "stop the members on the wrong side, and keep their data directories",
+            "next-step" = LEAVE_WRONG_CLUSTER,
             "met a member of another cluster"
         );
         let urls_of = |member: &Listed| Vec::from_iter(member.peer_urls.iter().flat_map(|it| Url::parse(it)));

@@ -15,6 +15,10 @@ pub const REPLACE_MEMBER: &str = "replace the member that `etcdctl alarm list` n
 pub const FORCE_ADVICE: &str =
     "stop all members, and start the one that `detcd verify DIR...` names with --force-new-cluster";
 
+/// What to do when two clusters have met.
+pub const LEAVE_WRONG_CLUSTER: &str = "stop the members on the wrong side, and keep their data directories; start each \
+    again with an empty directory, after `etcdctl member add` if the other cluster does not list it";
+
 /// A state in which a running member waits or exits, and that no error type describes. A test must follow the advice of
 /// each (`tests/tidy/tests/tidy/advice.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -188,6 +188,12 @@ excuses! {
     /// A request may time out if its deadline is shorter than the run's worst latencies and one retry.
     Excuses ShortDeadline = "answers: short deadline",
 
+    /// A pre-vote of an older term need not be refused if its sender's log is from before the first election. Such a
+    /// frame has no incarnation ID.
+    Skips PreVoteWithoutIncarnation = "raft-messages: no incarnation",
+    /// A stopping leader need not transfer its leadership again if its successor has handed it back.
+    Skips LeadershipHandedBack = "timers: handed back",
+
     @retired
     TimeoutAtDeadline = "requests: timeout",
     AcknowledgedThenOverwritten = "acknowledgements: overwritten since",

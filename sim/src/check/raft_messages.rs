@@ -24,7 +24,9 @@ use raft::eraftpb::MessageType;
 use super::cluster_model::{ClusterModel, MemberModel};
 use super::lineage::Position;
 use super::reports::may_hide_campaign;
-use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
+use super::{
+    CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation,
+};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader, StepEnd};
 use crate::sorted::{SortedMap, SortedSet};
@@ -57,6 +59,8 @@ struct Step {
     is_handed_over: bool,
     owes_heartbeat_response: bool,
     owes_refusal: bool,
+    /// Whether that pre-vote is from before the first election.
+    has_no_incarnation: bool,
     has_sent_heartbeat: bool,
 }
 
@@ -93,9 +97,9 @@ impl Member {
                 // The refusal would wait for an fsync in progress.
                 let is_idle = self.tenure.has_answered && model.status.durable == model.status.last;
                 let is_voter = model.conf().voters.contains(&from) && model.counts(from, message.directory);
-                // A frame from before the first election has no incarnation ID, and may be dropped.
-                let is_outdated = is_pre_vote && term < own_term && message.log_term > Term(1);
+                let is_outdated = is_pre_vote && term < own_term;
                 self.step.owes_refusal = is_outdated && is_idle && is_voter;
+                self.step.has_no_incarnation = message.log_term <= Term(1);
                 if is_up_to_date && term >= own_term {
                     justify(term, Response::Grant { is_pre_vote });
                 }
@@ -199,6 +203,7 @@ impl Member {
         config: &NodeConfig,
         end: &StepEnd<'_>,
         has_full_disks: bool,
+        excuses: &mut Excuses,
     ) -> Result<(), Finding> {
         let (step, status, before) = (std::mem::take(&mut self.step), &model.status, &model.status_before);
         let may_install = self.may_install || model.is_installing;
@@ -233,7 +238,10 @@ impl Member {
         } else if step.owes_heartbeat_response && !may_install {
             return Err(finding!("does not answer a heartbeat of term {} at once", status.term));
         } else if step.owes_refusal && !may_install {
-            return Err(finding!("ignores a pre-vote from before its term {}", status.term).about(Topic::Votes));
+            if !step.has_no_incarnation {
+                return Err(finding!("ignores a pre-vote from before its term {}", status.term).about(Topic::Votes));
+            }
+            excuses.count(Excuse::PreVoteWithoutIncarnation);
         }
         Ok(())
     }
@@ -264,12 +272,13 @@ pub(super) type RaftMessages = Standalone<RaftMessagesCheck>;
 pub(super) struct RaftMessagesCheck {
     members: PerMachine<Member>,
     has_full_disks: bool,
+    excuses: Excuses,
 }
 
 impl FromConfig for RaftMessagesCheck {
     fn new(config: &CheckConfig) -> RaftMessagesCheck {
         let members = PerMachine::new(config.members.count(), |_| Member::default());
-        RaftMessagesCheck { members, has_full_disks: config.has_full_disks }
+        RaftMessagesCheck { members, has_full_disks: config.has_full_disks, excuses: Excuses::default() }
     }
 }
 
@@ -283,7 +292,7 @@ impl RaftMessagesCheck {
             }
             IoEvent::Sent { to, frame: PeerFrame::Raft(message) } => member.sent(cluster, model, to, message),
             IoEvent::StepEnded(end) if let Some(config) = &model.config => {
-                member.step_ended(model, config, end, self.has_full_disks)
+                member.step_ended(model, config, end, self.has_full_disks, &mut self.excuses)
             }
             _ => Ok(()),
         }
@@ -297,6 +306,10 @@ impl ModelChecker for RaftMessagesCheck {
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::RAFT).and(Interest::STEP_ENDS)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -24,7 +24,7 @@ detcd_core::marks! {
         ReusedHost = "split-brain: excused on a reused host",
         /// In a sequence, empty members may found a cluster if no member that they list runs with data all the while.
         /// A sole founder is held back only by a cluster whose other members all take writes, and not for 7 s after its
-        /// host was killed.
+        /// host was killed. If that cluster has another ID, all of these members must still run.
         UnguardedFounder = "split-brain: excused for an unguarded founder",
         /// Such a sole founder may take writes beside its former cluster for 10 s after the operator's last step.
         /// There is no such bound if the operator has changed the members or put back a disk since the wipe.

@@ -3,7 +3,8 @@
 //! - `promised-data`: a disk never takes a write without the keys that it has shown before. An image and a backup
 //!   carry their keys with them.
 //! - `split-brain`: empty members found no cluster beside a running member with data that their flags list. Nor does a
-//!   sole one, beside a cluster that lists it and takes writes, unless that may still be connected to its killed host.
+//!   sole one, beside a cluster that lists it and takes writes, unless that may still be connected to its killed host,
+//!   or has another cluster ID and may have lost its leader since.
 //!   A sole founder that was not held back takes no write once it has run beside its former cluster for a while.
 //! - `procedures`: somebody serves in the end, if a quorum has kept its disks, or if all members were emptied and
 //!   agree on a new cluster. A sole founder is no such quorum once the cluster that it belongs to has served beside it.
@@ -54,6 +55,8 @@ type Start = (MachineId, u64);
 struct Disk {
     /// The keys in its last response.
     keys: BTreeSet<u64>,
+    /// The cluster ID in that response.
+    cluster: u64,
     /// The members that it has listed on this host, if they cannot have changed since.
     members: Vec<MachineId>,
     /// Whether it came from an image or a backup, was forced, or may have joined a cluster.
@@ -223,6 +226,11 @@ impl Ledger {
         }
     }
 
+    /// Notes the cluster ID with which a write was acknowledged.
+    pub fn named_cluster(&mut self, host: MachineId, cluster: u64) {
+        self.hosts[host].disk.cluster = cluster;
+    }
+
     /// Judges the keys with which a write was acknowledged. An error has the checker.
     pub fn served(
         &mut self,
@@ -233,7 +241,7 @@ impl Ledger {
     ) -> Result<(), (&'static str, Finding)> {
         let lost = self.hosts[host].disk.keys.difference(&keys).count();
         let is_first = self.seen.is_disjoint(&keys);
-        let founder_guard = if is_first { self.guard_of_all_founders(has_exited) } else { None };
+        let founder_guard = if is_first { self.guard_of_all_founders(host, has_exited) } else { None };
         if is_first && founder_guard.is_none() && self.hosts.iter().any(|it| it.disk.members.len() > 1) {
             self.excuses.push(ServerExcuse::UnguardedFounder);
         }
@@ -276,12 +284,20 @@ impl Ledger {
         })
     }
 
-    /// Returns a guard, if every disk that may have founded a cluster has one that still runs.
-    fn guard_of_all_founders(&self, has_exited: impl Fn(MachineId) -> bool) -> Option<MachineId> {
-        let founders = self.hosts.iter().filter(|it| it.disk.keys.is_empty()).filter_map(|it| it.disk.guards.as_ref());
-        let runs = |(guard, start): &&Start| self.start_of(*guard) == Some(*start) && !has_exited(*guard);
-        let guards: Option<Vec<&Start>> = founders.map(|guards| guards.iter().find(runs)).collect();
-        Some(guards?.first()?.0)
+    /// Returns a guard, if every disk that may have founded the cluster of `writer` has one that still runs.
+    fn guard_of_all_founders(&self, writer: MachineId, has_exited: impl Fn(MachineId) -> bool) -> Option<MachineId> {
+        let runs = |(guard, start): &Start| self.start_of(*guard) == Some(*start) && !has_exited(*guard);
+        let guard_of = |founder: &Host, guards: &Vec<Start>| {
+            let (guard, _) = *guards.iter().find(|guard| runs(guard))?;
+            // A sole founder takes a leaderless peer with another cluster ID for what is left of a former installation.
+            let may_be_leftover = founder.started_with.listed.len() == 1
+                && !guards.iter().all(runs)
+                && self.hosts[guard].disk.cluster != self.hosts[writer].disk.cluster;
+            (!may_be_leftover).then_some(guard)
+        };
+        let empty = self.hosts.iter().filter(|host| host.disk.keys.is_empty());
+        let guards = empty.filter_map(|host| host.disk.guards.as_ref().map(|guards| guard_of(host, guards)));
+        guards.collect::<Option<Vec<MachineId>>>()?.first().copied()
     }
 
     pub fn why_somebody_must_serve(&self) -> Option<&'static str> {

@@ -108,6 +108,7 @@ impl<H: Hosts> Operator<H> {
         if self.ledger.borrow().start_of(host) != Some(start) {
             return None;
         }
+        self.ledger.borrow_mut().named_cluster(host, txn.header?.cluster_id);
         let judged = self.ledger.borrow_mut().served(host, sent_at, keys, |other| self.hosts.has_exited(other));
         if judged.is_ok()
             && let Some(members) = self.members(host).await

@@ -79,6 +79,7 @@ impl Timers {
             self.acknowledged.clear();
             // A successor that is stopping, too, hands the leadership straight back. It is not tried again.
             self.has_transferred &= step.status.phase == Phase::Stopping;
+            excuses.count_if(self.has_transferred && step.is_leader(), Excuse::LeadershipHandedBack);
             self.campaigned_at = None;
             self.check_role_change(step)?;
         } else if let Cause::Response { from, acknowledged: index @ LogIndex(1..), .. } = step.cause {

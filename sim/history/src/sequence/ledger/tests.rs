@@ -23,6 +23,32 @@ fn reinstall(ledger: &mut Ledger, host: MachineId) {
     ledger.started(host, 6, false);
 }
 
+/// Returns a ledger in which m1 has founded a cluster alone, while its former cluster had no quorum.
+fn with_second_founder() -> Ledger {
+    let mut ledger = running();
+    ledger.stopping(MachineId::at(2));
+    ledger.configure(M1, &[Setting::List(Vec::new())]);
+    reinstall(&mut ledger, M1);
+    assert_eq!(write(&mut ledger, M1, &[2]), None);
+    ledger.listed(M1, 2, 7, vec![M1]);
+    ledger
+}
+
+#[test]
+fn a_peer_that_may_have_lost_its_leader_guards_only_its_own_cluster_id() {
+    let violation = Some("split-brain");
+    for (stops_peer, cluster, expected) in [(true, 1, None), (true, 0, violation), (false, 1, violation)] {
+        let mut ledger = running();
+        ledger.configure(M1, &[Setting::List(Vec::new())]);
+        reinstall(&mut ledger, M1);
+        if stops_peer {
+            ledger.stopping(M2);
+        }
+        ledger.named_cluster(M1, cluster);
+        assert_eq!(write(&mut ledger, M1, &[2]), expected);
+    }
+}
+
 #[test]
 fn a_disk_keeps_its_keys_and_only_an_unguarded_founder_starts_empty() {
     assert_eq!(write(&mut running(), M1, &[2]), Some("promised-data"));
@@ -79,12 +105,7 @@ fn a_late_founder_may_have_data_without_any_later_write() {
 
 #[test]
 fn a_sole_founder_must_serve_until_its_former_cluster_does() {
-    let mut ledger = running();
-    ledger.stopping(MachineId::at(2));
-    ledger.configure(M1, &[Setting::List(Vec::new())]);
-    reinstall(&mut ledger, M1);
-    assert_eq!(write(&mut ledger, M1, &[2]), None);
-    ledger.listed(M1, 2, 7, vec![M1]);
+    let mut ledger = with_second_founder();
     assert!(ledger.why_somebody_must_serve().is_some());
     assert_eq!(write(&mut ledger, M2, &[1, 3]), None);
     assert_eq!(ledger.why_somebody_must_serve(), None);
@@ -118,12 +139,7 @@ fn somebody_must_serve_with_a_quorum_or_when_all_are_empty() {
 #[test]
 fn a_sole_founder_must_stop_once_it_has_run_beside_its_former_cluster() {
     for (beside, expected) in [(MEETING_TIME, None), (MEETING_TIME + 1, Some("split-brain"))] {
-        let mut ledger = running();
-        ledger.stopping(MachineId::at(2));
-        ledger.configure(M1, &[Setting::List(Vec::new())]);
-        reinstall(&mut ledger, M1);
-        assert_eq!(write(&mut ledger, M1, &[2]), None);
-        ledger.listed(M1, 2, 7, vec![M1]);
+        let mut ledger = with_second_founder();
         let mut write_at = |host, at, keys: &[u64]| ledger.served(host, at, keys.iter().copied().collect(), |_| false);
         assert!(write_at(M2, 10, &[1, 3]).is_ok() && write_at(M2, 10 + beside, &[1, 3, 4]).is_ok());
         assert_eq!(write_at(M1, 10 + beside, &[2, 5]).err().map(|(checker, _)| checker), expected);
