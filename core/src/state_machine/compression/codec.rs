@@ -1,6 +1,6 @@
 //! zstd frames, with another value as a raw dictionary.
 
-use zstd_safe::{CCtx, DCtx};
+use zstd_safe::CCtx;
 
 /// Longer values stay plain, because one of them would exceed the time of a step. It also bounds what a corrupt
 /// snapshot can make the loader allocate.
@@ -32,6 +32,38 @@ impl Encoder {
 /// Returns the value in `frame`, or `None` if the frame is corrupt or the value is not `len` bytes long.
 pub(crate) fn decompress(frame: &[u8], base: &[u8], len: usize) -> Option<Vec<u8>> {
     let mut value = Vec::with_capacity(len.min(VALUE_BYTES_MAX));
-    DCtx::create().decompress_using_dict(&mut value, frame, base).ok()?;
+    decoder::with(|context| context.decompress_using_dict(&mut value, frame, base)).ok()?;
     (value.len() == len).then_some(value)
+}
+
+/// Creating a context runs CPUID, which traps in a virtual machine and then costs more than a value of some KB.
+#[expect(clippy::disallowed_types, reason = "a context is scratch memory: no frame depends on an earlier one")]
+mod decoder {
+    use std::cell::RefCell;
+
+    use zstd_safe::DCtx;
+
+    thread_local! {
+        static CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+    }
+
+    pub fn with<T>(decode: impl FnOnce(&mut DCtx<'static>) -> T) -> T {
+        CONTEXT.with_borrow_mut(decode)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_does_not_depend_on_those_before_it() {
+        let base = Vec::from_iter((0..2_000_u32).flat_map(|number| number.wrapping_mul(0x9e37_79b9).to_le_bytes()));
+        let frame = Encoder::default().compress(&base, &base).expect("it equals its dictionary");
+        for _ in 0..2 {
+            assert_eq!(decompress(&frame, &base, base.len()), Some(base.clone()));
+            assert_eq!(decompress(&frame, &[], base.len()), None);
+            assert_eq!(decompress(&frame[..frame.len() - 1], &base, base.len()), None);
+        }
+    }
 }
