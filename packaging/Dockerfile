@@ -8,7 +8,10 @@ WORKDIR /source
 COPY . .
 RUN CARGO_PROFILE_DIST_STRIP=debuginfo packaging/cross-build "$TARGETARCH" dist /image/bin \
     && mkdir /image/data \
-    && ln -s detcd /image/bin/etcd
+    && ln -s detcd /image/bin/etcd \
+    && mkdir /image/doc \
+    && cp LICENSE /image/doc/ \
+    && packaging/notices >/image/doc/NOTICE
 
 # Health checks and backup jobs call etcd's tools.
 FROM gcr.io/etcd-development/etcd:v3.7.4 AS etcd
@@ -18,6 +21,7 @@ FROM gcr.io/etcd-development/etcd:v3.7.4 AS etcd
 FROM gcr.io/distroless/cc-debian13
 COPY --from=etcd /usr/local/bin/etcdctl /usr/local/bin/etcdutl /usr/local/bin/
 COPY --from=build /image/bin/ /usr/local/bin/
+COPY --from=build /image/doc/ /usr/share/doc/detcd/
 # For `--user 65532`. Without that, a container runs as root, as etcd's own image does: kubeadm counts on it.
 COPY --from=build --chown=65532:65532 /image/data/ /var/lib/detcd/
 WORKDIR /var/lib/detcd
