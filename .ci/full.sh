@@ -166,6 +166,8 @@ section_incidents() {
     local files server
     mapfile -t files < <(grep --files-with-matches '^steps = ' scenarios/{catalogue,tests}/*.toml)
     target/debug/detcd-sim run "${files[@]}" --set 'server={}' --seeds 2 --out target/ci/failures
+    # A backup needs etcdctl, and its restore on etcd needs etcdutl.
+    local -x PATH=$PWD/target/ci/etcd:$PATH
     for server in target/debug/detcd target/ci/etcd/etcd; do
         printf '%s\n' "${files[@]}" |
             xargs -n 1 -P 3 target/debug/detcd-sim real --server $server --seed 1 --out target/ci/failures
@@ -421,7 +423,9 @@ section_arm64() {
     heading "arm64: the digests of seeds"
     local target=aarch64-unknown-linux-gnu
     CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
-        cargo build --locked --profile unoptimised --target $target --package detcd-server-sim --bin detcd-server-sim
+        cargo build --locked --profile unoptimised --target $target --package detcd-server-sim --bin detcd-serve
+    # An emulated process cannot start another one.
+    ln -f target/$target/unoptimised/detcd-serve{,r-sim}
     tests/seeds/digests target/debug/detcd-server-sim >target/ci/digests-native
     tests/seeds/digests qemu-aarch64 -L /usr/aarch64-linux-gnu target/$target/unoptimised/detcd-server-sim \
         >target/ci/digests-arm64
@@ -519,7 +523,7 @@ section_api() {
     tests/api/run
 }
 
-# Bans, licences and sources of all dependencies. Advisories are left out: they change without a commit.
+# Bans, licences and sources of all dependencies, and their advisories if the database can be fetched.
 section_deny() {
     local -x PATH=$PATH:$PWD/target/ci/deny/bin
     local version=0.19.0
@@ -531,6 +535,11 @@ section_deny() {
         fi
     fi
     cargo deny --locked check bans licenses sources
+    if timeout 120 cargo deny --locked fetch db; then
+        cargo deny --locked check advisories
+    else
+        echo "SKIPPED: the advisories were not checked, because their database cannot be fetched"
+    fi
 }
 
 # mypy on the Python that is not a test, and the tests and lints of the coverage, mutation and API tools.

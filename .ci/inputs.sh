@@ -5,7 +5,7 @@
 inputs_of() {
     local prose=(':!docs' ':!*README.md' ':(glob,exclude)*.md' ':!.github')
     local cargo=(.ci .cargo Cargo.toml Cargo.lock rust-toolchain.toml)
-    local simulator=("${cargo[@]}" core sim scenarios replay shim/recording "${prose[@]}")
+    local simulator=("${cargo[@]}" core sim scenarios replay shim/recording testbed/{build,commit} "${prose[@]}")
     local programs=("${simulator[@]}" shim testbed examples tests packaging/requirements.txt)
     local pathspecs=()
     case $1 in

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 const DECIDING: [&str; 4] = ["../core/src", "../core/substitutes", "../sim/src", "../Cargo.lock"];
 
 fn main() {
-    detcd_source_digest::export(&DECIDING);
+    detcd_build::source_digest::export(&DECIDING);
     println!("cargo::rustc-env=DETCD_PROFILE={}", profile());
 }
 

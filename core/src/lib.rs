@@ -9,6 +9,10 @@
 //! The same inputs always produce the same outputs. The crate reads no clock, uses no entropy, starts no thread and
 //! never iterates over a hashed collection: the driver supplies time, bytes and seeds. Sockets, files, gRPC, simulation
 //! scenarios and client retry policies all live in other crates.
+//!
+//! ```standalone_crate,no_run
+#![doc = include_str!("../examples/three_nodes.rs")]
+//! ```
 
 #[doc(hidden)]
 pub mod accounts;

@@ -54,7 +54,7 @@ impl Causes {
     pub fn of(timeline: &Timeline, named: &BTreeSet<Subject>) -> Option<Causes> {
         let run = timeline.run.as_deref()?;
         let scenario = &run.source.scenario;
-        if timeline.is_truncated || !scenario.sequence().is_empty() {
+        if timeline.is_truncated || scenario.has_operator_steps() {
             return None;
         }
         let with_text = |fill: Fill| (fill.clone(), scenario.steps[fill.index].text());

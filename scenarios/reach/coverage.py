@@ -40,13 +40,19 @@ def simulate(scratch: Scratch, runs: Path, args: argparse.Namespace) -> None:
     extent = ["--for", args.time] if args.time else ["--seeds", args.seeds or "0..200"]
     first, _, end = extent[1].partition("..")
     jobs = min(args.jobs, max(1, int(end) - int(first))) if first.isdigit() and end.isdigit() else args.jobs
+    # The program of the server level acts by the name under which it is started.
+    name = "detcd-server-sim" if scratch.selection == SERVER_SIMULATOR else "detcd-sim"
     processes = []
     for job in range(1, jobs + 1):
-        command = [str(scratch.simulator), "run", args.scenario, *extent, "--shard", f"{job}/{jobs}", "--jobs", "1"]
+        command = [name, "run", args.scenario, *extent, "--shard", f"{job}/{jobs}", "--jobs", "1"]
         files = {"LLVM_PROFILE_FILE": f"{runs}/{job}.profraw", "DETCD_PROBE": f"{runs}/{job}.probe"}
         with (runs / f"{job}.jsonl").open("w") as results, (runs / f"{job}.log").open("w") as log:
             command += ["--json", "--out", str(runs / "failures")]
-            processes.append(subprocess.Popen(command, env=os.environ | files, stdout=results, stderr=log))
+            processes.append(
+                subprocess.Popen(
+                    command, executable=scratch.simulator, env=os.environ | files, stdout=results, stderr=log
+                )
+            )
     for job, status in enumerate([process.wait() for process in processes], 1):
         if status not in VERDICTS:
             raise Failure(f"detcd-sim ended with status {status}: {(runs / f'{job}.log').read_text().strip()}")

@@ -12,7 +12,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 CHECKOUT = HERE.parent.parent
 SIMULATOR = ["--no-default-features", "--package", "detcd-scenarios", "--bin", "detcd-sim"]
-SERVER_SIMULATOR = ["--package", "detcd-server-sim", "--bin", "detcd-server-sim"]
+SERVER_SIMULATOR = ["--package", "detcd-server-sim", "--bin", "detcd-serve"]
 # Optimised, but incremental.
 PROFILE = "zoo"
 

@@ -5,6 +5,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use detcd_build::programs;
+
 use crate::usage::UsageError;
 
 /// A program that takes over a command line.
@@ -24,7 +26,7 @@ impl Program {
     pub fn exec(self) -> UsageError {
         let name = self.name();
         let remedy = match self {
-            Program::Workspace { name } => format!("build it with `cargo build --release --workspace --bin {name}`"),
+            Program::Workspace { name } => format!("build it with `{}`", programs::build_command(name)),
             Program::Mixed { tool } => format!("use `testbed/mixed/run {tool}` in a checkout"),
         };
         let error = match self.command() {
@@ -48,13 +50,13 @@ impl Program {
     pub fn command(self) -> io::Result<Command> {
         let name = &self.name();
         if let Program::Mixed { tool } = self
-            && let Some(root) = detcd_programs::checkout()
+            && let Some(root) = programs::checkout()
         {
-            let mut script = detcd_programs::without_package_variables(Command::new(root.join("testbed/mixed/run")));
+            let mut script = programs::without_package_variables(Command::new(root.join("testbed/mixed/run")));
             script.arg(tool);
             return Ok(script);
         }
-        let beside = detcd_programs::directory(&[name])?.join(name);
+        let beside = programs::directory(&[name])?.join(name);
         Ok(Command::new(if beside.exists() { beside } else { name.into() }))
     }
 }

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::{env, fs};
 
-use detcd_services::{Row, SERVICES, message, snake};
+use detcd_build::services::{Row, SERVICES, message, snake};
 use proc_macro2::TokenStream;
 use tonic_build::CodeGenBuilder;
 

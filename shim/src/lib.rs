@@ -8,7 +8,26 @@
 //! auto-TLS certificates in `fixtures/`.
 //!
 //! To embed a member, parse flags with [`flags::parse`], validate them with [`config::Config::new`], and call
-//! [`member::Member::start`] with `detcd::host::Host::start()`.
+//! [`member::Member::start`] with `detcd::host::Host::start()`:
+//!
+//! ```standalone_crate,no_run
+//! use detcd::config::Config;
+//! use detcd::flags::{self, Command};
+//! use detcd::host::Host;
+//! use detcd::member::Member;
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let Command::Run(given) = flags::parse(["--data-dir=embedded.etcd".to_string()], [])? else {
+//!         return Err("these are not the flags of a server".into());
+//!     };
+//!     let member = Member::start(Config::new(&given)?, Host::start()).await?;
+//!     member.ready().await.map_err(|end| format!("{end:?}"))?;
+//!     println!("serving clients at {:?}", member.client_addresses());
+//!     member.stop().await;
+//!     Ok(())
+//! }
+//! ```
 //!
 //! ARCHITECTURE.md describes the layers of the modules.
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS"))]

@@ -1,7 +1,6 @@
 //! The `detcd` binary. It runs one cluster member with etcd's flags, or one of the subcommands.
 
 use std::io::{self, Write as _};
-use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 
 use detcd::config::Config;
@@ -18,20 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Starts the program again without a setting that makes mimalloc keep freed memory, because NOMEMORY would never end.
-/// The allocator has read it before `main`.
-fn ensure_purging() {
-    const SETTING: &str = "MIMALLOC_PURGE_DELAY";
-    if std::env::var(SETTING).is_ok_and(|delay| delay.starts_with('-'))
-        && let Ok(program) = std::env::current_exe()
-    {
-        // If this fails, the program continues with the setting.
-        drop(std::process::Command::new(program).args(std::env::args_os().skip(1)).env_remove(SETTING).exec());
-    }
-}
-
 fn main() -> ExitCode {
-    ensure_purging();
     let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
     let environment = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
@@ -115,6 +101,7 @@ fn run(config: Config, given: &FlagValues) -> ExitCode {
     }
     process::log_warnings(&config, given);
     allow_many_files();
+    warn_if_allocator_keeps_memory();
     #[cfg(target_os = "linux")]
     disable_huge_pages();
     let host = Host::start().fitted(config.cpus, config.memory_limit_bytes);
@@ -166,6 +153,12 @@ fn allow_many_files() {
     let current = limit.maximum.or(limit.current.map(|files| files.max(OPEN_MAX)));
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
         tracing::warn!(%error, "cannot raise the limit of open files");
+    }
+}
+
+fn warn_if_allocator_keeps_memory() {
+    if std::env::var("MIMALLOC_PURGE_DELAY").is_ok_and(|delay| delay.starts_with('-')) {
+        tracing::warn!("with a negative MIMALLOC_PURGE_DELAY, freed memory is kept, and NOMEMORY never ends; unset it");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use detcd_core::encryption::{Encryption, Entropy, KEY_BYTES, KeyId, Keyring, MasterKey};
 
-use crate::prng::nth;
+use crate::prng::fill_bytes;
 
 /// There are few keys, so that members share them and return to earlier ones. They are numbered from 1.
 pub(crate) const KEYS: u64 = 4;
@@ -20,7 +20,9 @@ pub struct KeyFile {
 
 /// Expands a number to the bytes of a key.
 pub fn key_bytes(number: u64) -> [u8; KEY_BYTES] {
-    [0, 1, 2, 3].map(|word| nth(number, word).to_le_bytes()).as_flattened().try_into().expect("four words")
+    let mut key = [0; KEY_BYTES];
+    fill_bytes(number, &mut key);
+    key
 }
 
 impl KeyFile {

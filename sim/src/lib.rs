@@ -5,6 +5,20 @@
 //! and clocks. Simulated clients send requests as real ones would, a nemesis injects faults, and the checkers in
 //! [`check`] verify invariants without influencing the run. Start with [`Scenario::parse`] and [`run()`].
 //!
+//! ```
+//! use detcd_sim::{RunOptions, Scenario, Verdict};
+//!
+//! let text = r#"
+//!     name = "failover"
+//!     nodes = 3
+//!     steps = ["put a 1", "kill leader", { until = "get a", expect = "a=1" }]
+//! "#;
+//! let scenario = Scenario::parse("failover.toml", text)?;
+//! let report = detcd_sim::run(&scenario, 7, &RunOptions::default(), None);
+//! assert_eq!(report.verdict, Verdict::Ok);
+//! # Ok::<(), detcd_sim::scenario::ScenarioError>(())
+//! ```
+//!
 //! Every random value is a function of the seed and of what it is drawn for (purpose, location, virtual time). It never
 //! depends on how many values were drawn before, so removing one operation from a run leaves the other draws unchanged.
 //! See [`prng`].

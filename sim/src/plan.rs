@@ -2,10 +2,10 @@
 //! starts.
 
 mod archive;
+mod operator_steps;
 mod regimes;
 mod rollout;
 mod script;
-mod sequence;
 mod short_runs;
 mod swarm;
 

@@ -4,6 +4,8 @@
 //! depends on earlier draws, so removing one operation from a run changes only what that operation caused.
 
 use detcd_core::seed;
+use rand_chacha::ChaCha20Rng;
+use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 
 #[doc(hidden)]
 pub use self::Prng as Weather;
@@ -169,6 +171,11 @@ impl Position {
         self.count += 1;
         self.count - 1
     }
+}
+
+/// Expands a draw to the bytes of a key or of a host's entropy, with ChaCha20. They are the same on every machine.
+pub fn fill_bytes(draw: u64, bytes: &mut [u8]) {
+    ChaCha20Rng::seed_from_u64(draw).fill_bytes(bytes);
 }
 
 #[cfg(test)]

@@ -196,7 +196,7 @@ impl RunReport {
     fn idle_operator(&self, scenario: &Scenario) -> Option<String> {
         let operator = scenario.server.as_ref()?.operator.as_ref()?;
         let has_acted = operator.procedures.iter().any(|procedure| self.marks.contains_key(procedure.mark()));
-        let is_idle = !has_acted && operator.sequence.is_empty() && operator.layouts.is_empty();
+        let is_idle = !has_acted && !scenario.has_operator_steps();
         is_idle.then(|| "the operator could perform none of the procedures; some need `members.joins`".into())
     }
 
@@ -213,7 +213,10 @@ impl RunReport {
         let measures =
             has_bounds || planned > 0 && scenario.steps.iter().all(|it| it.expect.is_none() && !it.repeats());
         let needs_recovery = if scenario.faults.is_some() { scenario.expect.bounds_calls() } else { measures };
-        if needs_recovery && self.impact.ends_before_recovery || self.impact.has_unrecovered_bound(&scenario.expect) {
+        let ends_early =
+            needs_recovery && self.impact.ends_before_recovery || self.impact.has_unrecovered_bound(&scenario.expect);
+        // An operator's writer outlasts the steps, which may leave no cluster to recover.
+        if ends_early && !scenario.has_operator_steps() {
             let remedy = if scenario.steps.is_empty() { "let the load outlast it" } else { "end with a `sleep`" };
             let text = format!("the load ends before it has seen the cluster recover from a fault; {remedy}");
             let template = scenario.faults.as_ref().map_or(0, Vec::len) + scenario.steps.len();

@@ -10,15 +10,15 @@ const DECIDING: [&str; 14] = [
     "../../shim/console/dist",
     "../../shim/console/src/icon.svg",
     "../../shim/recording/src",
-    "../../shim/rpc/services/src",
     "../../shim/rpc/src",
     "../../shim/src",
     "../../shim/wire/src",
     "../../sim/history/src",
     "../../sim/src",
+    "../build/src/services.rs",
     "src",
 ];
 
 fn main() {
-    detcd_source_digest::export(&DECIDING);
+    detcd_build::source_digest::export(&DECIDING);
 }

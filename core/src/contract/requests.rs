@@ -2,7 +2,7 @@
 //!
 //! A new RPC needs a row here, its messages in `core/src/proto`, the functions that the row names and, if it goes
 //! through the log, its handling in the state machine. To be served, it also needs a line in the server's gRPC routes
-//! (`shim/src/grpc/routes.rs`) and one in `shim/build/main.rs`.
+//! (`shim/src/grpc/routes.rs`) and one in `testbed/build/src/services.rs`.
 
 use prost::Message;
 

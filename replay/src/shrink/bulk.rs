@@ -20,15 +20,9 @@ const WRITES: [&str; 3] = ["put", "del", "txn"];
 const READS: [&str; 2] = ["get", "endpoint"];
 const LEASES: &str = "lease";
 
-fn verb(step: &Step) -> &str {
-    step.action.as_deref().and_then(|action| action.split(' ').next()).unwrap_or_default()
-}
-
 /// Returns the bytes of the values that a step puts.
 fn value_bytes(step: &Step) -> u64 {
-    let text = step.text();
-    let sizes = text.split(' ').filter_map(|word| word.strip_prefix("--size=")?.parse::<u64>().ok());
-    sizes.sum::<u64>().max(VALUE_BYTES)
+    step.put_sizes().iter().sum::<u64>().max(VALUE_BYTES)
 }
 
 fn fill(keys: u64, value_bytes: u64, prefix: &str) -> String {
@@ -53,8 +47,8 @@ pub(super) fn filled(case: &Case) -> Vec<Case> {
 }
 
 fn with_fills(steps: &[Step], has_leases: bool, kept: usize, factor: u64, prefix: &str) -> Vec<Step> {
-    let is_write = |step: &Step| WRITES.contains(&verb(step)) || has_leases && verb(step) == LEASES;
-    let is_plain = |step: &Step| is_write(step) || READS.contains(&verb(step));
+    let is_write = |step: &Step| WRITES.contains(&&*step.verb()) || has_leases && step.verb() == LEASES;
+    let is_plain = |step: &Step| is_write(step) || READS.contains(&&*step.verb());
     let (bulk, tail) = steps.split_at(steps.len().saturating_sub(kept));
     let mut replaced = Vec::new();
     for row in bulk.chunk_by(|one, next| is_plain(one) && is_plain(next)) {
@@ -80,7 +74,7 @@ pub(super) fn partly_filled(case: &Case) -> Vec<Case> {
     // The puts that stand for a step, and their bytes.
     let size = |index: usize| match fills.iter().find(|fill| fill.index == index) {
         Some(fill) => Some((fill.keys, fill.keys * fill.value_bytes)),
-        None => WRITES.contains(&verb(&steps[index])).then(|| (1, value_bytes(&steps[index]))),
+        None => WRITES.contains(&&*steps[index].verb()).then(|| (1, value_bytes(&steps[index]))),
     };
     let mut all = Vec::new();
     let mut length = steps.len();

@@ -93,7 +93,9 @@ impl Case {
 
     /// Returns the case without the section or field at `path`, or `None` if that is required.
     pub fn without(&self, path: &[String]) -> Option<Case> {
-        Some(Case { scenario: without(&table_of(&self.scenario), path).try_into().ok()?, ..self.clone() })
+        let scenario: Scenario = without(&table_of(&self.scenario), path).try_into().ok()?;
+        let keeps_operator = scenario.has_operator_steps() == self.scenario.has_operator_steps();
+        keeps_operator.then(|| Case { scenario, ..self.clone() })
     }
 
     /// Counts the faults, operations, clients, members and knobs of the case, up to the end of the reported run.

@@ -107,7 +107,7 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
         repro: repro.display().to_string(),
         scenario: has_scenario.then(|| scenario.display().to_string()),
         seed: search.best.seed,
-        steps: has_steps.then_some((search.best.scenario.steps.len() + search.best.scenario.sequence().len()) as u64),
+        steps: has_steps.then_some(search.best.scenario.steps.len() as u64),
         failing_seeds,
         seeds_needed,
     };
@@ -121,7 +121,8 @@ impl Search {
         let time = self.time;
         let may_become_steps = can_be_steps(&self.best);
         // The author's own steps say what they mean to.
-        let may_change_steps = may_become_steps || self.best.scenario.program.is_none() && self.has_shrunk_steps;
+        let is_plain = self.best.scenario.program.is_none() && !self.best.scenario.has_operator_steps();
+        let may_change_steps = may_become_steps || is_plain && self.has_shrunk_steps;
         if may_become_steps {
             self.time = time / 5 * 2;
         }

@@ -67,8 +67,8 @@ impl Search {
         if self.has_excess() {
             return self.shrink_excess();
         }
-        if !self.best.scenario.sequence().is_empty() {
-            return self.shrink_sequence();
+        if self.best.scenario.has_operator_steps() {
+            return self.shrink_operator_steps();
         }
         if self.best.has_only && self.needs_workload() {
             return self.shrink_under_load();

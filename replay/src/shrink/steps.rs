@@ -85,33 +85,27 @@ impl Search {
         }
     }
 
-    /// Removes steps of an operator's sequence. Nothing else is planned beside one.
-    pub(super) fn shrink_sequence(&mut self) {
+    /// Removes an operator's steps and flags. Nothing else is planned beside them.
+    pub(super) fn shrink_operator_steps(&mut self) {
         self.take_first([self.best.with(|case| case.has_only = false)]);
         for extra_seeds in [0, 1] {
             self.extra_seeds = extra_seeds;
-            self.fewer_of(|case| {
-                &mut case.scenario.server.get_or_insert_default().operator.get_or_insert_default().sequence
-            });
+            self.fewer_steps();
         }
         self.fewer_settings();
-    }
-
-    pub(super) fn fewer_steps(&mut self) {
-        self.fewer_of(|case| &mut case.scenario.steps);
+        self.simpler_steps();
     }
 
     /// Delta debugging, from the last step to the first.
-    fn fewer_of<T>(&mut self, steps: fn(&mut Case) -> &mut Vec<T>) {
-        let mut length = steps(&mut self.best).len() / 2;
+    pub(super) fn fewer_steps(&mut self) {
+        let mut length = self.best.scenario.steps.len() / 2;
         while length > 0 {
-            let mut end = steps(&mut self.best).len();
+            let mut end = self.best.scenario.steps.len();
             loop {
-                let count = steps(&mut self.best).len();
                 let best = self.best.clone();
                 let chunks = Vec::from_iter((1..=end).rev().step_by(length).map(|end| end.saturating_sub(length)..end));
-                let without = |chunk: std::ops::Range<usize>| match chunk.len() < count {
-                    true => best.with(|case| drop(steps(case).drain(chunk))),
+                let without = |chunk: std::ops::Range<usize>| match chunk.len() < best.scenario.steps.len() {
+                    true => best.with(|case| drop(case.scenario.steps.drain(chunk))),
                     false => best.clone(),
                 };
                 let Some(taken) = self.take_first(chunks.iter().cloned().map(without)) else { break };

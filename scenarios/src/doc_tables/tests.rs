@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use detcd_core::NodeConfig;
 use detcd_core::types::{ClusterId, NodeId};
 use detcd_sim::Scenario;
+use detcd_sim::scenario::Layout;
 use detcd_sim::scenario::kinds::Choice;
-use detcd_sim::scenario::sequence::{Act, Layout};
 use detcd_sim::scenario::{
     ClockSpec, DiskSpec, Expect, FaultKind, Field, KnobSpec, LinkSpec, Load, LockSpec, MemberSpec, Mistake, Mix,
     NetworkSpec, OperatorSpec, OverloadSpec, Phases, Preset, Procedure, ProgramSpec, UserSpec, WorkloadSpec,
@@ -70,7 +70,6 @@ fn the_tables_are_those_of_the_code() {
     for (heading, rows) in [
         ("## `[phases]`", rows(Phases::default().fields())),
         ("## `[server]`", rows(detcd_sim::scenario::ServerSpec::default().fields())),
-        ("#### Steps of a sequence", Act::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),
         ("#### Layouts", Layout::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),
         ("### `[server.operator]`", rows(OperatorSpec::default().fields())),
         ("#### Procedures", Procedure::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::{fs, io};
 
+use detcd_build::programs::{self, SERVER_LEVEL};
 use detcd_core::digest::Digest;
 
 use crate::zoo::patch::Patch;
@@ -38,7 +39,8 @@ pub struct Tree {
 const LEFT_OUT: [&str; 2] = ["target", ".git"];
 
 /// The directories of the workspace that a build reads, besides the manifests at its root.
-const BUILT_FROM: [&str; 6] = [".cargo/", "core/", "sim/", "scenarios/", "shim/recording/", "replay/"];
+const BUILT_FROM: [&str; 7] =
+    [".cargo/", "core/", "sim/", "scenarios/", "shim/recording/", "replay/", "testbed/build/"];
 
 /// The additional directories that a build of the server level reads.
 const SERVER_BUILT_FROM: [&str; 2] = ["shim/", "testbed/server-sim/"];
@@ -69,11 +71,11 @@ impl Tree {
         Tree { is_server_level: true, ..self }
     }
 
-    /// Returns the package and the name of the simulator and of the replay tool.
-    fn programs(&self) -> [(&'static str, &'static str); 2] {
+    /// Returns the package, the binary and the name of the simulator and of the replay tool.
+    fn programs(&self) -> [(&'static str, &'static str, &'static str); 2] {
         match self.is_server_level {
-            true => [("detcd-server-sim", "detcd-server-sim"), ("detcd-server-sim", "detcd-server-replay")],
-            false => [("detcd-scenarios", "detcd-sim"), ("detcd-replay", "detcd-replay")],
+            true => ["detcd-server-sim", "detcd-server-replay"].map(|name| ("detcd-server-sim", SERVER_LEVEL, name)),
+            false => [("detcd-scenarios", "detcd-sim", "detcd-sim"), ("detcd-replay", "detcd-replay", "detcd-replay")],
         }
     }
 
@@ -205,27 +207,29 @@ impl Tree {
 
     /// Builds the programs. The error has the compiler's messages.
     fn compile(&self) -> Result<(), String> {
-        let mut cargo = detcd_programs::cargo();
+        let mut cargo = programs::cargo();
         cargo.args(["build", "--quiet", "--message-format=short", "--profile", "zoo", "--no-default-features"]);
-        cargo.args(self.programs().into_iter().flat_map(|(package, name)| ["--package", package, "--bin", name]));
+        cargo
+            .args(self.programs().into_iter().flat_map(|(package, binary, _)| ["--package", package, "--bin", binary]));
         cargo.arg("--target-dir").arg(self.home.join("target")).current_dir(self.copy()).stdin(Stdio::null());
         let output = cargo.output().map_err(|error| format!("cannot run cargo: {error}"))?;
         if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
     }
 
     fn binaries(&self, slug: &str) -> Binaries {
-        let [sim, replay] = self.programs().map(|(_, name)| self.home.join("bin").join(slug).join(name));
+        let [sim, replay] = self.programs().map(|(.., name)| self.home.join("bin").join(slug).join(name));
         Binaries { sim, replay }
     }
 
     /// Puts the programs in `from` into a directory of the bug, where the next build does not overwrite them.
     fn keep(&self, from: &Path, slug: &str, put: fn(&Path, &Path) -> io::Result<()>) -> Result<Binaries, String> {
         let directory = self.home.join("bin").join(slug);
-        for (_, name) in self.programs() {
+        for (_, binary, name) in self.programs() {
+            let source = if from.starts_with(self.home.join("bin")) { name } else { binary };
             let kept = directory.join(name);
             // It may be a link to the program of other bugs.
             let _ = fs::remove_file(&kept);
-            let saved = fs::create_dir_all(&directory).and_then(|()| put(&from.join(name), &kept));
+            let saved = fs::create_dir_all(&directory).and_then(|()| put(&from.join(source), &kept));
             saved.map_err(|error| format!("cannot save the built programs: {error}"))?;
         }
         Ok(self.binaries(slug))

@@ -34,7 +34,7 @@ fn errors(impact: &Value) -> u64 {
 
 #[test]
 fn the_screen_the_tables_and_the_pages_have_the_counts_of_the_json() {
-    detcd_programs::directory(&["detcd-replay"]).expect("it builds");
+    detcd_build::programs::directory(&["detcd-replay"]).expect("it builds");
     let folder = tempfile::tempdir().expect("a folder");
     let folder = folder.path();
     std::fs::write(folder.join("mine.toml"), SCENARIO).expect("written");

@@ -60,7 +60,7 @@ fn an_outage_names_the_step_that_raised_its_alarm_and_the_member_that_clients_wa
 
 #[test]
 fn the_variants_of_a_sweep_share_their_axes_and_the_command_repeats_the_worst_run() {
-    detcd_programs::directory(&["detcd-replay"]).expect("it builds");
+    detcd_build::programs::directory(&["detcd-replay"]).expect("it builds");
     let folder = folder();
     let html = page(folder.path(), "sweep mine.toml --vary election_timeout_ms=500,4000 --seeds 3", 2);
     let ends = between(&html, "data-end='", "'");

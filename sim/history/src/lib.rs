@@ -17,6 +17,19 @@
 //!
 //! A history is *complete* if its responses carry all revision numbers, and if it includes the events of a *reference
 //! watcher* (called `witness` in the file): a watcher that reports every revision since the cluster was empty.
+//!
+//! In this history, a read misses a write that has completed:
+//!
+//! ```
+//! let history = r#"{"format":"detcd-history","version":1,"members":[1]}
+//! {"at_ns":10,"event":"invoke","op":1,"client":1,"request":{"put":{"key":"a","value":"x"}}}
+//! {"at_ns":20,"event":"return","op":1,"response":{"put":{}}}
+//! {"at_ns":30,"event":"invoke","op":2,"client":2,"request":{"range":{"key":"a"}}}
+//! {"at_ns":40,"event":"return","op":2,"response":{"range":{}}}
+//! "#;
+//! let report = detcd_history::check::check_history(history.as_bytes()).expect("it is well-formed");
+//! assert_eq!(report.verdict, detcd_history::Verdict::Safety);
+//! ```
 
 pub mod check;
 #[doc(hidden)]
@@ -31,11 +44,11 @@ pub mod input;
 mod lease_times;
 #[doc(hidden)]
 pub mod linearizability;
+#[doc(hidden)]
+pub mod operator;
 #[cfg(feature = "endpoints")]
 #[doc(hidden)]
 pub mod recorder;
-#[doc(hidden)]
-pub mod sequence;
 pub mod streaming;
 #[doc(hidden)]
 pub mod survey;

@@ -12,32 +12,31 @@ detcd_core::marks! {
         /// The same for a clone, if a fault stopped a member before the clone had met its original. A write counts
         /// for that member only if both of its disks have it.
         Clone = "promised-data: excused by a clone",
-        /// After a sequence, a write need not be served if the operator has wiped or replaced all disks that showed it.
-        /// If that holds for all writes, there is no advice to follow.
+        /// After an operator's steps, a write need not be served if the operator has wiped or replaced all disks that
+        /// showed it. If that holds for all writes, there is no advice to follow.
         NoDiskLeft = "promised-data: excused without a disk",
-        /// After a sequence that leaves several histories, the operator keeps one. The others' writes are not served.
+        /// After an operator's steps that leave several histories, the operator keeps one. The others' writes are not
+        /// served.
         OtherHistory = "promised-data: excused in another history",
 
-        /// Two clusters may both take writes for 10 s after the last fault, or the last return of a member.
+        /// Two clusters may both take writes for 10 s after the last fault, or the last start or stop of a member.
         NotMetYet = "split-brain: excused before a meeting",
         /// A cluster that the operator has founded on one host of another may take writes beside it.
         ReusedHost = "split-brain: excused on a reused host",
-        /// In a sequence, empty members may found a cluster if no member that they list runs with data all the while.
-        /// A sole founder is held back only by a cluster whose other members all take writes, and not for 7 s after its
-        /// host was killed. If that cluster has another ID, all of these members must still run.
+        /// In an operator's steps, empty members may found a cluster if no member that they list runs with data all the
+        /// while. A sole founder is held back only by a cluster whose other members all take writes, and not for 7 s
+        /// after its host was killed. If that cluster has another ID, all of these members must still run. The founder
+        /// need not stop beside its former cluster if the operator has changed the members or put back a disk since.
         UnguardedFounder = "split-brain: excused for an unguarded founder",
-        /// Such a sole founder may take writes beside its former cluster for 10 s after the operator's last step.
-        /// There is no such bound if the operator has changed the members or put back a disk since the wipe.
-        SecondFounder = "split-brain: excused for a second founder",
 
         /// Either a member or its clone may stay, if the member was down or a fault stopped any before they had met.
         EitherTwin = "identity: excused for either twin",
 
-        /// A member may exit with the errors that its procedure expects, and in a sequence with any error.
+        /// A member may exit with the errors that its procedure expects, and in an operator's steps with any error.
         ExpectedExit = "procedures: excused an exit",
         /// A ready member may fail two liveness probes in a row, because it may stop between two requests.
         FailedProbe = "procedures: excused a probe",
-        /// Before the operator follows the advice, nobody has to serve after a sequence unless a quorum has kept its
+        /// Before the operator follows the advice, nobody has to serve after its steps unless a quorum has kept its
         /// disks, or all were emptied. A displaced founder does not count, nor does an image of a removed member beside
         /// another history.
         NoQuorum = "procedures: excused without a quorum",

@@ -221,7 +221,7 @@ impl Meter {
 
     /// Adds a step that has ended.
     pub fn add_step(&mut self, step: StepResult) {
-        if super::overview::is_disruptive(&step.step) {
+        if step.is_disruptive {
             self.background.disruptions.insert(step.start_ms * MS);
             self.recoveries.iter_mut().for_each(|recoveries| recoveries.add_fault(step.start_ms * MS));
         }

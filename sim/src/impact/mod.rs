@@ -119,6 +119,9 @@ pub struct StepResult {
     pub is_unexpected_error: bool,
     /// Whether it has failed the run.
     pub has_failed: bool,
+    /// Whether it is no fault, but can begin an outage.
+    #[serde(skip)]
+    pub is_disruptive: bool,
 }
 
 /// A summary of a distribution. All fields are 0 if there was no sample.

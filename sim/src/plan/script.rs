@@ -16,6 +16,8 @@ use crate::workload::PlannedOp;
 pub struct Script {
     /// The steps.
     pub steps: Vec<Step>,
+    /// Whether an operator takes them.
+    pub has_operator: bool,
     /// The end of the warm-up, from which `at` counts.
     pub begins_at: Nanos,
     /// Whether the fault phase ends with the last step.
@@ -44,16 +46,18 @@ impl Script {
         let steps = scenario.steps.clone();
         let begins_at = begins_at.saturating_sub(scenario.only.as_ref().map_or(0, |only| only.from_ms * MS));
         let mut script = Script { steps, begins_at, ends_phase, rates: vec![rate], ..Script::default() };
-        for (index, (step, command)) in scenario.commands().enumerate() {
+        script.has_operator = scenario.operator().is_some();
+        for (index, (_, command)) in scenario.commands().enumerate() {
+            let puts = command.put_sizes().len() as u64;
             match command {
-                Command::Fault(spec) => {
+                Command::Fault { spec, .. } => {
                     // The draw stays the same if the shrinker removes other kinds of steps.
                     let ordinal = script.faults.iter().filter(|other| other.kind == spec.kind).count() as u64;
                     let draw = prng.draw(Domain::Fault, &[FIRST_STEP_FAULT, spec.kind as u64, ordinal]);
                     script.faults.push(Episode::on_demand(&spec, Script::fault_id(index), 0, draw));
                     script.group_faults.extend((spec.place.count != Count::One).then_some(Script::fault_id(index)));
                 }
-                Command::Start(_, knobs) => {
+                Command::Start(_, knobs, _) => {
                     let mut config = first.clone();
                     knobs.apply(prng, 1, &mut config);
                     script.configs.push(config);
@@ -63,10 +67,7 @@ impl Script {
                 Command::About(_, Request::Alarm(_)) => script.raises_alarms = true,
                 Command::Fill { keys, value_bytes, .. } => script.add_keys(keys, value_bytes),
                 Command::Send(Request::Put(put)) => script.add_keys(1, put.value.len() as u64),
-                Command::Send(Request::Txn(txn)) => {
-                    script
-                        .add_keys(step.text().matches("put").count() as u64, prost::Message::encoded_len(&txn) as u64);
-                }
+                Command::Send(Request::Txn(txn)) => script.add_keys(puts, prost::Message::encoded_len(&txn) as u64),
                 _ => {}
             }
         }

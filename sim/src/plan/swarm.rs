@@ -74,9 +74,10 @@ impl Scenario {
             && !operator.layouts.is_empty()
         {
             let layouts = std::mem::take(&mut operator.layouts);
-            operator.sequence = super::sequence::draw(nth(draw, 1), &layouts, nodes as usize);
+            settled.steps = super::operator_steps::draw(nth(draw, 1), &layouts, nodes as usize);
         }
-        if !self.steps.is_empty() {
+        settled.translate_sequence(|_| None);
+        if !self.steps.is_empty() && self.operator().is_none() {
             settled.workload.get_or_insert_with(WorkloadSpec::beside_steps);
         }
         if self.only.is_none() {

@@ -93,9 +93,8 @@ impl Scenario {
         if self.drills && (self.swarm || self.faults.is_some()) {
             errors.push(("drills", "`drills` cannot be combined with `swarm` or `faults`".into()));
         }
-        let has_own_script = self.server.as_ref().is_some_and(|it| it.operator.is_some() || it.overload.is_some());
-        if !self.steps.is_empty() && has_own_script {
-            errors.push(("steps", "`steps` cannot be combined with an operator or an overload".into()));
+        if !self.steps.is_empty() && self.server.as_ref().is_some_and(|it| it.overload.is_some()) {
+            errors.push(("steps", "`steps` cannot be combined with an overload".into()));
         }
         if self.phases.ends_with_steps == Some(true) && (self.steps.is_empty() || self.draws_over_fault_phase()) {
             let what = "`ends_with_steps` needs `steps`, and no drawn faults, members, users, releases or locks";

@@ -314,7 +314,7 @@ impl Scenario {
     /// Returns the kind of each fault that `[[faults]]` or a step asks for.
     pub(crate) fn written_kinds(&self) -> Vec<FaultKind> {
         let of_steps = self.commands().filter_map(|(_, command)| match command {
-            Command::Fault(spec) => Some(spec.kind),
+            Command::Fault { spec, .. } => Some(spec.kind),
             _ => None,
         });
         let of_entries = self.faults.iter().flatten().filter(|spec| !spec.is_off()).map(|spec| spec.kind);

@@ -46,6 +46,8 @@ pub use links::LinkSpec;
 #[doc(hidden)]
 pub use names::{closest, is_same_field, nearest, sections};
 pub use only::Only;
+#[doc(hidden)]
+pub use operator::Layout;
 pub use operator::{Mistake, OperatorSpec, Procedure};
 pub use overload::{Load, OverloadSpec};
 pub use place::{After, Count, Cue, FaultTarget, Group};

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bounds::Broken;
 use super::section::{Value, choices, section};
-use super::sequence::{HostStep, Layout};
+use super::sequence::HostStep;
 use super::{FaultKind, Field, Scenario};
 
 choices! {
@@ -86,9 +86,21 @@ choices! {
     }
 }
 
+choices! {
+    /// How a cluster is installed.
+    pub enum Layout in "layout" {
+        /// All members start together, with the same list.
+        Compose = "compose",
+        /// The first starts alone. Each other is added, and lists only itself and those before it.
+        Kubeadm = "kubeadm",
+        /// Each starts alone, and is then emptied and started with the whole list.
+        Debian = "debian",
+    }
+}
+
 section! {
-    /// The `[server.operator]` section. With it, an operator performs one procedure after the other until the fault
-    /// phase ends.
+    /// The `[server.operator]` section. With it, an operator takes the scenario's steps. If there are none, it performs
+    /// one procedure after the other until the fault phase ends.
     pub struct OperatorSpec {
         /// The procedures that are drawn. The default is all.
         procedures: Vec<Procedure> = Procedure::ALL.to_vec();
@@ -96,9 +108,9 @@ section! {
         mistakes: Vec<Mistake> = Mistake::ALL.to_vec();
         /// Out of 1,000 opportunities for a mistake, in how many it is made.
         mistakes_permille: u32 = 350, 0..=1_000;
-        /// Steps on the hosts, which the operator takes instead of procedures.
+        /// An operator's steps in the spelling of 0.5.0. They are translated into `steps`.
         sequence: Vec<HostStep> = Vec::new();
-        /// Draws such a sequence for each seed, which begins with an installation in one of these layouts.
+        /// Draws the steps of each seed, which begin with an installation in one of these layouts.
         layouts: Vec<Layout> = Vec::new();
     }
 }
@@ -109,10 +121,23 @@ impl Value for Option<OperatorSpec> {}
 const FAULTS: [FaultKind; 4] = [FaultKind::Restart, FaultKind::Crash, FaultKind::Kill, FaultKind::Delay];
 
 impl Scenario {
-    /// Returns the operator's sequence, which is empty unless it is written out.
+    pub(crate) fn operator(&self) -> Option<&OperatorSpec> {
+        self.server.as_ref()?.operator.as_ref()
+    }
+
+    /// Returns whether an operator takes written or drawn steps.
     #[doc(hidden)]
-    pub fn sequence(&self) -> &[HostStep] {
-        self.server.as_ref().and_then(|server| server.operator.as_ref()).map_or(&[], |operator| &operator.sequence)
+    pub fn has_operator_steps(&self) -> bool {
+        self.operator().is_some_and(|it| self.steps.len() + it.sequence.len() + it.layouts.len() > 0)
+    }
+
+    /// Returns whether the steps need `[server.operator]`, which is missing. The core level has a `wipe` of its own.
+    pub(super) fn lacks_operator(&self) -> bool {
+        let is_excluded = self.server.as_ref().is_some_and(|it| it.operator.is_some() || it.overload.is_some())
+            || self.program.is_some()
+            || self.releases.is_some();
+        let wipes_servers = || self.server.is_some() && self.step_fault_kinds().any(|kind| kind == FaultKind::Wipe);
+        !is_excluded && (self.commands().any(|(_, command)| command.needs_operator()) || wipes_servers())
     }
 }
 
@@ -122,16 +147,19 @@ impl OperatorSpec {
         if self.procedures.is_empty() {
             return Err(("procedures", "`procedures` must name at least one procedure".into()));
         }
-        if !self.sequence.is_empty() && !self.layouts.is_empty() {
-            return Err(("layouts", "`layouts` draws a sequence, and so excludes `sequence`".into()));
+        if !self.sequence.is_empty() && !scenario.steps.is_empty() {
+            return Err(("sequence", "`sequence` is another spelling of `steps`, and so excludes them".into()));
+        }
+        if self.sequence.len() + scenario.steps.len() > 0 && !self.layouts.is_empty() {
+            return Err(("layouts", "`layouts` draws steps, and so excludes `steps` and `sequence`".into()));
         }
         if let Some(host) =
             self.sequence.iter().flat_map(HostStep::machines).find(|it| it.number() > scenario.nodes.min)
         {
             return Err(("sequence", format!("there is no host {host}; `nodes` is their number")));
         }
-        if self.sequence.len() + self.layouts.len() > 0 && scenario.faults.iter().flatten().next().is_some() {
-            return Err(("operator", "a sequence excludes `faults`".into()));
+        if scenario.has_operator_steps() && scenario.faults.iter().flatten().next().is_some() {
+            return Err(("faults", "an operator's steps exclude `faults`".into()));
         }
         if scenario.swarm || scenario.users.is_some() {
             return Err(("operator", "`[server.operator]` excludes `swarm` and `[users]`".into()));

@@ -62,7 +62,12 @@ impl Scenario {
         let mut reader = reader.with_numbers(&mut numbers);
         reader.expand_preset();
         reader.calm_server();
-        let scenario = reader.deserialize().map(|scenario| reader.complete(scenario, text));
+        let mut scenario = reader.deserialize();
+        if scenario.as_ref().is_some_and(Scenario::lacks_operator) {
+            reader.add_operator();
+            scenario = reader.deserialize();
+        }
+        let scenario = scenario.map(|scenario| reader.complete(scenario, text));
         let mut errors: Vec<_> = reader.errors.iter().map(|(offset, what)| at(*offset, what)).collect();
         for Problem { fault, field, what } in scenario.iter().flat_map(Scenario::problems) {
             match fault.and_then(|index| reader.root.get_ref().get("faults")?.get_ref().get(index)) {
@@ -91,6 +96,7 @@ impl Scenario {
             let all: toml::Table = weights.map(|(name, weight)| (name.into(), weight.cast_signed().into())).collect();
             *mix = Mix { others: None, ..all.try_into().expect("these numbers were read before") };
         }
+        scenario.translate_sequence(|index| Some(line_at(text, reader.offset_in_sequence(index)?)));
         Ok(scenario)
     }
 
@@ -358,6 +364,19 @@ impl<'a> Reader<'a> {
         self.root.get_ref().get("steps").and_then(|steps| steps.get_ref().get(index)).map_or(0, |it| it.span().start)
     }
 
+    fn offset_in_sequence(&self, index: usize) -> Option<usize> {
+        let operator = self.root.get_ref().get("server")?.get_ref().get("operator")?;
+        Some(operator.get_ref().get("sequence")?.get_ref().get(index)?.span().start)
+    }
+
+    /// Adds an empty `[server.operator]`, which an operator's steps imply.
+    fn add_operator(&mut self) {
+        let span = self.root.span();
+        let DeValue::Table(root) = self.root.get_mut() else { return };
+        add_omitted(root, DeTable::parse("server.operator = {}").expect("it is TOML").into_inner(), &span);
+        self.calm_server();
+    }
+
     /// Fills in what depends on the `text`, or on other fields.
     fn complete(&self, mut scenario: Scenario, text: &str) -> Scenario {
         let mut position = (0, 1);
@@ -367,7 +386,7 @@ impl<'a> Reader<'a> {
             step.line.get_or_insert(position.1);
         }
         let length = self.root.get_ref().get("phases").and_then(|phases| phases.get_ref().get("faults_ms"));
-        if length.is_none() && !scenario.steps.is_empty() {
+        if length.is_none() && !scenario.steps.is_empty() && scenario.operator().is_none() {
             scenario.fit_phase_to_steps();
         }
         let of_faults = scenario.faults.iter().flatten().flat_map(|fault| &fault.name);

@@ -1,75 +1,17 @@
-//! The steps of `server.operator.sequence`: what an operator does to the hosts of a cluster, their disks and flags.
-//!
-//! Unlike a scenario's `steps`, a sequence may end one cluster and found others. Any order of its steps is valid.
+//! Reads `server.operator.sequence`, in which releases up to 0.5.0 wrote an operator's steps, and translates it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::parse_duration_us;
-use super::section::{Value, choices};
+use super::section::Value;
+pub use super::steps::{Act, Setting};
+use super::steps::{Operation, host, spell_duration};
+use super::{Scenario, Step, parse_duration_us};
 use crate::machine::MachineId;
 
 const SLEEP_MS_MAX: u64 = 600_000;
-
-choices! {
-    /// How a cluster is installed.
-    pub enum Layout in "layout" {
-        /// All members start together, with the same list.
-        Compose = "compose",
-        /// The first starts alone. Each other is added, and lists only itself and those before it.
-        Kubeadm = "kubeadm",
-        /// Each starts alone, and is then emptied and started with the whole list.
-        Debian = "debian",
-    }
-}
-
-choices! {
-    /// What a step does to a host.
-    pub enum Act in "sequence" {
-        /// Starts its service, or restarts it. The service restarts the member a second after each exit.
-        Start = "start",
-        /// Stops the service with SIGTERM.
-        Stop = "stop",
-        /// Stops it with SIGKILL.
-        Kill = "kill",
-        /// Waits until the member takes a write, for up to 15 s.
-        Wait = "wait",
-        /// The same for 30 s, after which the run fails.
-        Expect = "expect",
-        /// Stops the service, and empties the disk.
-        Wipe = "wipe",
-        /// Takes an image of the disk.
-        Image = "image",
-        /// Stops the service, and puts that image back, if there is one.
-        RollBack = "roll-back",
-        /// Stops the service, and gives the host a copy of the last image that was taken of any disk.
-        Copy = "copy",
-        /// Saves a backup of the member, if it serves.
-        Backup = "backup",
-        /// Stops the service, and restores the last backup with the host's flags, if there is one.
-        Restore = "restore",
-        /// Starts the member with `--force-new-cluster`, waits for it, and restarts it without the flag.
-        Force = "force",
-        /// Asks the other members to add it, for up to 15 s.
-        Add = "add",
-        /// Likewise, to remove it.
-        Remove = "remove",
-    }
-}
-
-/// A change to the flags of a host, which lasts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Setting {
-    /// `new` or `existing`.
-    Joins(bool),
-    /// `list=m1,m2`. The host itself is always listed.
-    List(Vec<MachineId>),
-    /// `token=2`.
-    Token(u64),
-    /// `auto-replace`, which etcd lacks.
-    AutoReplace,
-}
 
 /// One step of a sequence.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -87,13 +29,62 @@ impl HostStep {
     /// Returns the hosts that it names.
     pub(super) fn machines(&self) -> Vec<MachineId> {
         let HostStep::On(_, machine, settings) = self else { return Vec::new() };
-        let listed = settings.iter().flat_map(|it| if let Setting::List(all) = it { &all[..] } else { &[] });
-        listed.chain([machine]).copied().collect()
+        settings.iter().flat_map(Setting::hosts).chain([machine]).copied().collect()
     }
 }
 
-fn host(word: &str) -> Result<MachineId, String> {
-    word.parse().map_err(|_| format!("`{word}` is no host, such as m2"))
+impl Scenario {
+    /// Replaces the sequence, if there is one, by steps. `line_of` returns the line of its entry with an index.
+    pub(crate) fn translate_sequence(&mut self, line_of: impl Fn(usize) -> Option<u64>) {
+        let operator = self.server.as_mut().and_then(|server| server.operator.as_mut());
+        let sequence = operator.map(|operator| std::mem::take(&mut operator.sequence)).unwrap_or_default();
+        let mut translation = Translation::default();
+        for (index, step) in sequence.into_iter().enumerate() {
+            // The hosts of a sequence begin empty.
+            let first = (index == 0).then(|| Step::doing("wipe all".into()));
+            let steps = first.into_iter().chain(translation.steps(step));
+            self.steps.extend(steps.map(|step| Step { line: line_of(index), ..step }));
+        }
+    }
+}
+
+#[derive(Default)]
+struct Translation {
+    /// The settings that no start, restore or force has had yet.
+    settings: BTreeMap<MachineId, Vec<Setting>>,
+    may_run: BTreeSet<MachineId>,
+    last_imaged: Option<MachineId>,
+}
+
+impl Translation {
+    fn steps(&mut self, step: HostStep) -> Vec<Step> {
+        let (act, host, settings) = match step {
+            HostStep::Sleep(ms) => return vec![Step::doing(format!("sleep {}", spell_duration(ms * 1_000)))],
+            HostStep::On(act, host, settings) => (act, host, settings),
+        };
+        self.settings.entry(host).or_default().extend(settings);
+        let mut operation = Operation::new(act, host);
+        match act {
+            Act::Wait => return vec![Step::waiting_for(host)],
+            Act::Expect => return vec![Step { until: Some(format!("{host} ready")), ..Step::default() }],
+            Act::Copy if self.last_imaged.is_none() => return Vec::new(),
+            Act::Copy => operation.source = self.last_imaged,
+            Act::Image => self.last_imaged = Some(host),
+            Act::Start | Act::Restore | Act::Force => {
+                operation.settings = self.settings.remove(&host).unwrap_or_default()
+            }
+            _ => {}
+        }
+        // Its `start` restarted a member, and its `wipe` stopped one gracefully.
+        let stops_first = [Act::Start, Act::Wipe].contains(&act) && self.may_run.remove(&host);
+        match act {
+            Act::Start | Act::Force => _ = self.may_run.insert(host),
+            Act::Stop | Act::Kill | Act::Crash => _ = self.may_run.remove(&host),
+            _ => {}
+        }
+        let stop = stops_first.then(|| Operation::new(Act::Stop, host));
+        stop.iter().chain([&operation]).map(Step::attempting).collect()
+    }
 }
 
 fn setting(word: &str) -> Result<Setting, String> {

@@ -42,7 +42,8 @@ impl Scenario {
         const WARNING: &str = "`[workload]` replaces the light load beside the steps, and its default requests compact \
             and delete what the steps may expect; set `preset` or `mix`";
         let load = self.workload.as_ref()?;
-        (!self.steps.is_empty() && load.ops_per_second.max > 0 && load.mix == Mix::default()).then(|| WARNING.into())
+        let is_beside_steps = !self.steps.is_empty() && self.operator().is_none();
+        (is_beside_steps && load.ops_per_second.max > 0 && load.mix == Mix::default()).then(|| WARNING.into())
     }
 
     fn reduced_timeout(&self) -> Option<String> {

@@ -16,7 +16,8 @@ impl Interpreter {
         let task = &self.tasks[index];
         let places = task.command.places().into_iter().chain(&step.via);
         let names_leader = places.flat_map(|it| it.of.iter().chain(&it.but)).any(|group| *group == Group::Leader);
-        (names_leader || index == 0 && step.at_us.is_none()) && task.machines.is_empty()
+        let is_first = index == 0 && step.at_us.is_none() && !self.script.has_operator;
+        (names_leader || is_first) && task.machines.is_empty()
     }
 
     /// Replaces the names of steps in `place` by their machines.
@@ -33,7 +34,7 @@ impl Interpreter {
 
     /// Returns the members that `place` may mean, and the other machines that it names. Those without a fault come
     /// first, and of those the voters.
-    fn candidates(&self, place: &FaultTarget, stage: &dyn Stage) -> Vec<MachineId> {
+    pub(super) fn candidates(&self, place: &FaultTarget, stage: &dyn Stage) -> Vec<MachineId> {
         let place = self.resolve_names(place);
         let members = stage.members();
         let strikes = stage.strikes();
@@ -66,6 +67,7 @@ impl Interpreter {
         &mut self,
         index: usize,
         mut spec: FaultSpec,
+        is_awaited: bool,
         now: Nanos,
         stage: &mut dyn Stage,
     ) -> Result<Attempt, String> {
@@ -89,8 +91,6 @@ impl Interpreter {
             self.tasks[index].machines = machines;
         }
         let is_active = stage.strikes().iter().any(|strike| strike.fault.id == Script::fault_id(index));
-        // A `restart` without a `for` is waited for, so that two of them do not overlap.
-        let is_awaited = spec.duration_ms.is_some() && !self.script.steps[index].text().contains(" for ");
         Ok(match self.tasks[index].machines.iter().find(|machine| stage.is_running(**machine)) {
             _ if is_active && (is_awaited || is_operation) => Attempt::Blocked("it has not ended".into()),
             _ if spec.kind == FaultKind::Restart
@@ -111,7 +111,7 @@ impl Interpreter {
         match place.map(|place| &place.of[..]) {
             Some([Group::Named(name)])
                 if !self.racks.contains_key(name)
-                    && matches!(self.tasks[self.index_of(name)].command, Command::Fault(_)) =>
+                    && matches!(self.tasks[self.index_of(name)].command, Command::Fault { .. }) =>
             {
                 strikes.retain(|strike| strike.fault.id == Script::fault_id(self.index_of(name)));
             }
@@ -182,7 +182,12 @@ impl Interpreter {
         let leader = stage.leader();
         let holds = match condition {
             Condition::Ready(place) => {
-                let checks = self.choose(place, stage)?.into_iter().map(|machine| (machine, health_check())).collect();
+                let machines = self.choose(place, stage)?;
+                if let Some(hosts) = stage.hosts() {
+                    let idle = machines.iter().find(|host| !hosts.has_taken_write(**host, self.tasks[index].began_at));
+                    return Ok(idle.map_or(Attempt::done(), |host| Attempt::Blocked(format!("{host} takes no write"))));
+                }
+                let checks = machines.into_iter().map(|machine| (machine, health_check())).collect();
                 return Ok(self.begin_batch(index, checks, stage));
             }
             Condition::Down(place) => {
@@ -210,8 +215,10 @@ impl Interpreter {
 
     /// Returns the latest end of an active fault that has a duration.
     pub fn last_fault_end(&self, stage: &dyn Stage) -> Option<Nanos> {
-        let is_timed =
-            |it: &&Strike| matches!(&self.task_of(it).command, Command::Fault(spec) if spec.duration_ms.is_some());
+        let is_timed = |strike: &&Strike| match &self.task_of(strike).command {
+            Command::Fault { spec, .. } => spec.duration_ms.is_some(),
+            _ => false,
+        };
         self.own_strikes(stage).iter().filter(is_timed).map(|strike| strike.fault.end).max()
     }
 

@@ -1,6 +1,7 @@
 //! The interpreter of a scenario's steps. Like the fault schedule it is pure, and the same at every level: a runner
 //! passes in the time and the replies, and implements [`Stage`].
 
+mod hosts;
 mod members;
 mod requests;
 mod result;
@@ -11,6 +12,7 @@ use detcd_core::NodeConfig;
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb::WatchResponse;
 
+pub use self::hosts::HostStage;
 use self::requests::Batch;
 use self::result::Outcome;
 use crate::check::Violation;
@@ -19,8 +21,8 @@ use crate::history::{MS, Nanos};
 use crate::impact::StepResult;
 use crate::machine::{MachineId, PerMachine};
 use crate::plan::{Plan, Script};
+pub use crate::scenario::steps::{Act, Disruption, Operation, Setting, Watch};
 use crate::scenario::steps::{Command, Condition, Variables};
-pub use crate::scenario::steps::{Disruption, Watch};
 use crate::scenario::{FaultSpec, Step, spell_duration};
 
 /// The checker that a failed step violates.
@@ -74,6 +76,8 @@ pub enum Input {
     Reply(Reply),
     /// A response to its watch.
     Watched(WatchResponse),
+    /// The end of an [`Operation`]. The error says why it was not possible.
+    Operated(Result<(), String>),
 }
 
 /// A member, as far as a runner knows.
@@ -120,6 +124,10 @@ pub trait Stage {
     fn set_rate(&mut self, rate: u64);
     /// Reports a step that has ended.
     fn report(&mut self, result: StepResult);
+    /// Returns the hosts, if an operator takes the steps.
+    fn hosts(&mut self) -> Option<&mut dyn HostStage> {
+        None
+    }
 }
 
 /// What a runner does after [`Interpreter::poll`].
@@ -266,7 +274,7 @@ impl Interpreter {
     }
 
     fn begin(&mut self, now: Nanos) -> Result<(), String> {
-        let command = self.script.steps[self.tasks.len()].command(&self.variables);
+        let command = self.script.steps[self.tasks.len()].command(&self.variables, self.script.has_operator);
         let command = command.map_err(|_| "it needs the revision of a request that has not succeeded")?;
         let due_at = now + if let Command::Sleep { us } = command { us * 1_000 } else { 0 };
         let machines = Vec::new();
@@ -293,7 +301,7 @@ impl Interpreter {
         }
         let task = &self.tasks[index];
         if !task.has_ended() && now >= task.deadline {
-            return Err(format!("after {}, {}", spell_duration(self.script.steps[index].timeout_us()), task.obstacle));
+            return self.time_out(index, now, stage);
         } else if task.batch.is_none() && task.due_at > now {
             return Ok(());
         }
@@ -320,7 +328,8 @@ impl Interpreter {
             Attempt::Ended(outcome) => outcome,
         };
         let text = result::reported(&outcome);
-        if let Some(expected) = expectation(step)
+        let expected = if task.is_condition() { Some("ok") } else { expectation(step) };
+        if let Some(expected) = expected
             && !task.has_ended()
             && !result::matches(&result::substitute(expected, &self.variables), &outcome)
         {
@@ -341,6 +350,22 @@ impl Interpreter {
         Ok(())
     }
 
+    /// Fails a step whose time is up, unless it is a condition that accepts that.
+    fn time_out(&mut self, index: usize, now: Nanos, stage: &mut dyn Stage) -> Result<(), String> {
+        let step = &self.script.steps[index];
+        let task = &mut self.tasks[index];
+        let why = format!("after {}, {}", spell_duration(step.timeout_us()), task.obstacle);
+        if !task.is_condition() || step.expect.is_none() {
+            return Err(why);
+        }
+        stage.report(task.result(step, now, why.clone()));
+        task.outcome = Some(Err(why));
+        task.batch = None;
+        task.due_at = Nanos::MAX;
+        task.ended_at = Some(now);
+        Ok(())
+    }
+
     fn attempt(&mut self, index: usize, now: Nanos, stage: &mut dyn Stage) -> Result<Attempt, String> {
         if self.tasks[index].batch.is_some() {
             return Ok(self.continue_batch(index, stage));
@@ -358,9 +383,13 @@ impl Interpreter {
                 keepalive.batch = None;
                 keepalive.ended_at.get_or_insert(now);
             }
-            Command::Fault(spec) => return self.inject(index, *spec, now, stage),
+            Command::Fault { spec, is_awaited } => return self.inject(index, *spec, is_awaited, now, stage),
             Command::Heal(place) => self.heal(place.as_ref(), stage)?,
-            Command::Start(place, knobs) => return self.start(index, &place, &knobs, stage),
+            Command::Start(place, knobs, settings) if self.script.has_operator => {
+                return self.start_services(index, &place, (&knobs, &settings), stage);
+            }
+            Command::Start(place, knobs, _) => return self.start(index, &place, &knobs, stage),
+            Command::Host(command) => return self.operate(index, *command, stage),
             Command::Watch(watch) => return self.watch(index, watch, stage),
             Command::Until(Condition::Step(name)) => return Ok(self.result_of(self.index_of(&name), stage)),
             Command::Until(condition) => return self.check(index, &condition, stage),
@@ -395,6 +424,11 @@ impl Task {
         self.ended_at.is_some()
     }
 
+    /// Returns whether it waits for a state of the members.
+    fn is_condition(&self) -> bool {
+        matches!(&self.command, Command::Until(condition) if !matches!(condition, Condition::Step(_)))
+    }
+
     fn result(&self, step: &Step, now: Nanos, text: String) -> StepResult {
         StepResult {
             line: step.line.unwrap_or(0),
@@ -403,6 +437,7 @@ impl Task {
             duration_ms: (now - self.began_at) / MS,
             machines: self.machines.iter().map(MachineId::to_string).collect(),
             result: text,
+            is_disruptive: self.command.is_disruptive(),
             ..StepResult::default()
         }
     }

@@ -6,7 +6,7 @@ use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 
 use super::result::{self, Outcome};
-use super::{Attempt, Call, Input, Interpreter, RETRY_NS, Stage, Watch};
+use super::{Attempt, Call, Input, Interpreter, Operation, RETRY_NS, Stage, Watch};
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::scenario::steps::{Command, FILL_WINDOW};
@@ -17,10 +17,11 @@ use crate::workload::padded;
 /// neither: its IDs of this size are odd.
 const FIRST_ID: i64 = 1 << 44;
 
-/// The requests of one attempt of a step. It ends at the first error.
+/// The requests or operations of one attempt of a step. It ends at the first error.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     unsent: VecDeque<(MachineId, Request)>,
+    operations: VecDeque<Operation>,
     in_flight: u64,
     results: Vec<String>,
     error: Option<String>,
@@ -144,6 +145,19 @@ impl Interpreter {
         self.continue_batch(index, stage)
     }
 
+    pub(super) fn begin_operations(
+        &mut self,
+        index: usize,
+        hosts: Vec<MachineId>,
+        operations: Vec<Operation>,
+        stage: &mut dyn Stage,
+    ) -> Attempt {
+        let task = &mut self.tasks[index];
+        task.machines = hosts;
+        task.batch = Some(Batch { operations: operations.into(), ..Batch::default() });
+        self.continue_batch(index, stage)
+    }
+
     pub(super) fn continue_batch(&mut self, index: usize, stage: &mut dyn Stage) -> Attempt {
         let task = &mut self.tasks[index];
         let batch = task.batch.as_mut().expect("it has begun");
@@ -159,6 +173,13 @@ impl Interpreter {
             batch.in_flight += 1;
             let is_probe = matches!(task.command, Command::Until(_) | Command::Fill { .. });
             stage.send(Call { step: index, machine, request, is_probe });
+        }
+        if batch.in_flight == 0
+            && batch.error.is_none()
+            && let Some(operation) = batch.operations.pop_front()
+        {
+            batch.in_flight += 1;
+            stage.hosts().expect("validated: there is an operator").operate(index, operation);
         }
         let Some(Batch { mut results, error, .. }) = task.batch.take_if(|batch| batch.in_flight == 0) else {
             return Attempt::InFlight;
@@ -185,6 +206,13 @@ impl Interpreter {
         let task = &mut self.tasks[index];
         let reply = match input {
             Input::Watched(response) => return result::add_watched(&mut task.outcome, &response),
+            Input::Operated(result) => {
+                let batch = task.batch.as_mut().expect("its step waits for it");
+                batch.in_flight -= 1;
+                batch.results.extend(result.is_ok().then(|| "ok".into()));
+                batch.error = result.err();
+                return;
+            }
             Input::Reply(reply) => reply,
         };
         if let Some(header) = reply.as_ref().ok().and_then(Response::header) {

@@ -91,7 +91,7 @@ pub fn wait_until_stopped(child: &Child) {
 /// Returns the path of `detcd-load`: the running executable, unless that is a test.
 fn launcher() -> io::Result<PathBuf> {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    if !detcd_programs::is_test() {
+    if !detcd_build::programs::is_test() {
         return std::env::current_exe();
     }
     Ok(BUILT.get_or_init(|| programs(&["detcd-load"]).join("detcd-load")).clone())
@@ -113,5 +113,5 @@ pub fn detcd() -> PathBuf {
 /// # Panics
 /// Panics if the build fails.
 pub fn programs(names: &[&str]) -> PathBuf {
-    detcd_programs::directory(names).unwrap_or_else(|error| panic!("{names:?}: {error}"))
+    detcd_build::programs::directory(names).unwrap_or_else(|error| panic!("{names:?}: {error}"))
 }

@@ -92,7 +92,7 @@ impl Candidate {
     pub fn with_one_member(&self) -> Candidate {
         let is_member = |word: &str| word.strip_prefix('m').is_some_and(|number| number.parse::<u8>().is_ok());
         let mut single = self.with_steps(|steps| {
-            steps.retain(|step| !["move-leader", "isolate", "one-way-cut"].iter().any(|it| step.text().contains(it)));
+            steps.retain(|step| !["move-leader", "isolate", "one-way-cut"].contains(&&*step.verb()));
             for step in steps {
                 step.via = None;
                 for text in step.action.iter_mut().chain(&mut step.until) {

@@ -2,6 +2,7 @@
 
 use detcd_scenarios::catalogue::{self, Source};
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::scenario::FaultKind;
 use detcd_sim::scenario::levels::Level;
 
 macro_rules! embedded {
@@ -46,8 +47,11 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
         return Ok(own);
     }
     let source = catalogue::one_of_any_level(argument).inspect(catalogue::warn_about)?;
-    let has_sequence = !source.scenario.settled(0).sequence().is_empty();
-    if has_sequence || source.scenario.level() == Level::Core {
+    let is_wipe = |kind| kind == FaultKind::Wipe;
+    if source.scenario.level() == Level::Core && source.scenario.first_step_with(is_wipe).is_some() {
+        // On whole servers, that is an operator's step.
+        catalogue::parse(argument, &format!("{}\n[server]", source.toml))
+    } else if source.scenario.has_operator_steps() || source.scenario.level() == Level::Core {
         Ok(source)
     } else {
         catalogue::one_of_core_level(argument)

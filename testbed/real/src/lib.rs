@@ -30,6 +30,7 @@ pub mod findings;
 mod flags;
 #[doc(hidden)]
 pub mod nemesis;
+pub mod operator;
 #[doc(hidden)]
 pub mod outcome;
 mod relay;
@@ -37,7 +38,6 @@ mod replicas;
 #[doc(hidden)]
 pub mod run;
 mod saved;
-pub mod sequence;
 mod servers;
 #[doc(hidden)]
 pub mod shrink;

@@ -15,9 +15,9 @@ use detcd_history::Verdict;
 use detcd_history::check::EXIT_NOT_JUDGED;
 use detcd_real::campaign::{Tally, in_parallel};
 use detcd_real::findings::Known;
+use detcd_real::operator::Comparison;
 use detcd_real::outcome::{Keep, Outcome};
 use detcd_real::run::{NOT_READY, Runner};
-use detcd_real::sequence::Comparison;
 use detcd_real::support::{self, Setup, Target};
 use detcd_real::{catalogue, shrink};
 use detcd_scenarios::campaign::seeds::{SeedRange, fresh_seed, parse_seed, parse_seeds};
@@ -146,13 +146,13 @@ fn run(args: &RealArgs) -> Result<u8, UsageError> {
     let last = if args.for_time.is_some() { u64::MAX } else { first };
     let seeds = args.seeds.map_or(first..=last, |seeds| seeds.start..=seeds.end - 1);
     Output::Directory.check_flag("out", &args.out).map_err(UsageError)?;
-    if !scenario.settled(0).sequence().is_empty() {
-        let mut runner = Runner::new().map_err(|error| UsageError(error.to_string()))?;
-        return run_sequences(args, &scenario, seeds, &mut runner);
-    }
     let refusal = |program: &PathBuf| Setup::draw(&scenario, *seeds.start(), &args.target(program)).refusal();
     if let Some(why) = args.server.iter().find_map(refusal) {
         return Err(UsageError(format!("{name}:{why}")));
+    }
+    if scenario.has_operator_steps() {
+        let mut runner = Runner::new().map_err(|error| UsageError(error.to_string()))?;
+        return run_operator(args, &scenario, seeds, &mut runner);
     }
     run_seeds(args, name, &scenario, seeds, &known)
 }
@@ -240,26 +240,25 @@ fn run_seeds(
     Ok(worst.max((Verdict::Ok, if is_interrupted { EXIT_INTERRUPTED } else { 0 })).1)
 }
 
-/// Runs the operator's sequence of each seed on all servers, and returns the exit status of the worst.
-fn run_sequences(
+/// Runs the operator's steps of each seed on all servers, and returns the exit status of the worst.
+fn run_operator(
     args: &RealArgs,
     scenario: &Scenario,
     seeds: RangeInclusive<u64>,
     runner: &mut Runner,
 ) -> Result<u8, UsageError> {
     if args.html.is_some() {
-        return Err(UsageError("--html: an operator's sequence has no report on real servers".into()));
+        return Err(UsageError("--html: an operator's steps have no report on real servers".into()));
     }
     if args.jobs > 1 || args.known.is_some() {
-        return Err(UsageError("an operator's sequence takes neither --jobs nor --known".into()));
+        return Err(UsageError("an operator's steps take neither --jobs nor --known".into()));
     }
     let began = Instant::now();
     let mut worst = Verdict::Ok;
     for seed in seeds {
         let setups =
             Vec::from_iter(args.server.iter().map(|server| support::setup(scenario, seed, server, &args.flags)));
-        let Some(compared) = runner.until_interrupted(Comparison::of(&setups, scenario.settled(seed).sequence()))
-        else {
+        let Some(compared) = runner.until_interrupted(Comparison::of(&setups)) else {
             return Ok(if worst == Verdict::Ok { EXIT_INTERRUPTED } else { worst.exit_status() });
         };
         let compared = compared.map_err(UsageError)?;

@@ -96,9 +96,12 @@ pub(crate) fn save(
         let action = |command| Action { command, kind: Some(fault.kind), member, at_ns: *at_ns, end_ns: *end_ns };
         actions.extend(commands.into_iter().map(action));
     }
-    for step in steps.iter().filter(|it| ["fill ", "move-leader m"].iter().any(|verb| it.step.starts_with(verb))) {
-        let member = step.machines.first().and_then(|name| name.parse().ok()).map(MachineId::number);
-        let member = if step.step.starts_with("fill ") { member } else { None };
+    for step in steps {
+        let member = match Vec::from_iter(step.step.split_whitespace())[..] {
+            ["fill", ..] => step.machines.first().and_then(|name| name.parse().ok()).map(MachineId::number),
+            ["move-leader", successor] if successor.parse::<MachineId>().is_ok() => None,
+            _ => continue,
+        };
         actions.push(Action {
             command: step.step.clone(),
             kind: None,

@@ -14,7 +14,7 @@ use detcd_sim::faults::{Episode, Strike};
 use detcd_sim::history::{OpId, Outcome, PROBES};
 use detcd_sim::impact::StepResult;
 use detcd_sim::machine::MachineId;
-use detcd_sim::scenario::{FaultSpec, KnobSpec};
+use detcd_sim::scenario::FaultSpec;
 use detcd_sim::steps::{Call, Input, Interpreter, Listed, Next, Stage, Watch};
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_local};
@@ -181,9 +181,7 @@ impl Stage for Processes<'_> {
     }
 
     fn configure(&mut self, machine: MachineId, config: &NodeConfig) {
-        let planned = KnobSpec::of(self.world.plan.nodes[machine].clone()).fields();
-        let changed = KnobSpec::of(config.clone()).fields().into_iter().filter(|knob| !planned.contains(knob));
-        let flags = changed.filter_map(|knob| support::flag_of(&self.world.program, &knob)).collect();
+        let flags = support::changed_flags(&self.world.program, &self.world.plan.nodes[machine], config);
         self.world.servers.borrow_mut().override_flags(machine, flags);
     }
 

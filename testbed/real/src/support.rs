@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use detcd_core::NodeConfig;
 use detcd_scenarios::campaign::runner::quoted;
 use detcd_sim::machine::MachineId;
 use detcd_sim::plan::Plan;
@@ -62,6 +63,13 @@ pub struct Setup {
 pub(crate) fn flag_of(program: &Path, knob: &Field) -> Option<String> {
     let (_, flag, unit) = knob_flags().find(|(name, ..)| *name == knob.name)?;
     flags::translate(program, &format!("--{flag}={}{unit}", knob.span?.min))
+}
+
+/// Returns the flags of `program` for the knobs in which `config` differs from the `planned` one.
+pub(crate) fn changed_flags(program: &Path, planned: &NodeConfig, config: &NodeConfig) -> Vec<String> {
+    let planned = KnobSpec::of(planned.clone()).fields();
+    let changed = KnobSpec::of(config.clone()).fields().into_iter().filter(|knob| !planned.contains(knob));
+    changed.filter_map(|knob| flag_of(program, &knob)).collect()
 }
 
 /// Returns whether a flag would change what the checkers assume.

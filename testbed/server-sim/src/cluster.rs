@@ -1,49 +1,34 @@
 //! Starts the members' processes and restarts them, as a service manager would. It also checks how they exit.
 
-use std::cell::Cell;
-use std::pin::pin;
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use detcd::config::Config;
-use detcd::flags::{Command, FlagValues, parse};
-use detcd::host::Host;
-use detcd::process::Signal;
+use detcd_history::operator::Seen;
 use detcd_sim::check::{ServerExcuse, ViolationKind};
+use detcd_sim::disk::Disk;
 use detcd_sim::finding;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{Domain, below, nth, permille};
-use tokio::sync::{mpsc, oneshot};
+use detcd_sim::sorted::SortedMap;
 
 use crate::event::Event;
-use crate::falsify::awaited;
 use crate::flags;
-use crate::host::executor::{spawn, spawn_in};
+use crate::host::executor::spawn;
 use crate::host::process::{Death, Process};
 use crate::host::volume::Interrupt;
-use crate::host::world::{MS, Machine, SECOND, World, host_name, sleep, within};
+use crate::host::world::{World, host_name, sleep};
+use crate::launch::{Exit, SHUTDOWN_TIME_MAX, run_process};
 use crate::pki::{Authority, Defect, Subject};
+use crate::service::{MARKED, Owner, ROLLED_BACK, Service, UNLISTED, UNREACHABLE, Unit};
 use crate::settings::ORIGINAL;
-
-/// How long a shutdown may take, in addition to two election timeouts. It drains connections twice, for a second each.
-const SHUTDOWN_TIME_MAX: Nanos = 6 * SECOND;
 
 pub(crate) struct Cluster {
     pub world: Arc<World>,
     pub ca: Authority,
-    /// Whether members that exit are restarted.
-    pub is_supervised: Cell<bool>,
-}
-
-/// How a process ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Exit {
-    Killed,
-    Signalled,
-    /// A command has finished, or the member has been removed.
-    Success,
-    Failure(String),
+    /// The services that are started.
+    pub services: RefCell<SortedMap<MachineId, Rc<Service>>>,
 }
 
 impl Cluster {
@@ -55,7 +40,7 @@ impl Cluster {
                 true => Authority::for_real_clients(),
                 false => Authority::new(100, world.settings.ca_key, world.settings.has_intermediate_ca),
             },
-            is_supervised: true.into(),
+            services: RefCell::default(),
         });
         world.plan.nodes.machines().for_each(|machine| cluster.provision(machine));
         cluster
@@ -64,7 +49,7 @@ impl Cluster {
     /// Provisions all machines, and starts a member on each as soon as the cluster lists it.
     pub fn start(world: &Arc<World>) -> Rc<Cluster> {
         let cluster = Cluster::new(world);
-        world.plan.nodes.machines().for_each(|machine| spawn(Rc::clone(&cluster).supervise(machine)));
+        world.plan.nodes.machines().for_each(|machine| cluster.start_service(machine, cluster.planned_unit(machine)));
         cluster
     }
 
@@ -95,46 +80,142 @@ impl Cluster {
         volume.provision("own.crt", identity.chain_pem().as_bytes());
     }
 
-    async fn supervise(self: Rc<Self>, machine: MachineId) {
+    /// Starts the service of a machine that has none.
+    pub fn start_service(self: &Rc<Self>, machine: MachineId, unit: Unit) {
+        let service = Rc::new(Service { unit: unit.into(), ..Service::default() });
+        assert!(self.services.borrow_mut().insert(machine, Rc::clone(&service)).is_none(), "{machine} is in use");
+        spawn(Rc::clone(self).supervise(machine, service));
+    }
+
+    pub fn service(&self, machine: MachineId) -> Rc<Service> {
+        Rc::clone(&self.services.borrow()[&machine])
+    }
+
+    /// Ends the restarts of a member, and returns its unit if it had any.
+    pub fn disable(&self, machine: MachineId) -> Option<Unit> {
+        let service = self.services.borrow_mut().remove(&machine)?;
+        service.is_stopped.set(true);
+        Some(service.unit.borrow().clone())
+    }
+
+    /// Cuts the power of a machine, gives it another volume, and returns the one that it had.
+    pub fn swap_volume(&self, machine: MachineId, disk: Disk) -> Disk {
+        Process::kill(&self.world, machine, Death::PowerLoss, "lost power");
+        let former = std::mem::replace(&mut self.world.lock().machines[machine].volume.drive.disk, disk);
+        self.provision(machine);
+        former
+    }
+
+    /// Runs `detcd restore` on a backup, for the member of `unit`. It adds `bump` to the revision.
+    pub async fn restore(&self, machine: MachineId, unit: &Unit, backup: &[u8], bump: u64) -> Exit {
+        self.world.lock().machines[machine].volume.provision("backup.db", backup);
+        let mut arguments = vec!["restore".into(), "/backup.db".into()];
+        arguments.extend([format!("--bump-revision={bump}"), format!("--mark-compacted={}", bump > 0)]);
+        run_process(&self.world, machine, [arguments, unit.identity(&self.world, machine)].concat()).await
+    }
+
+    async fn supervise(self: Rc<Self>, machine: MachineId, service: Rc<Service>) {
         let world = &self.world;
-        let is_founder = machine.place() < world.plan.founders;
+        let Unit { owner, restart_after, .. } = service.unit.borrow().clone();
         let is_added = || world.members().contains(&machine) && !world.amendments().unstarted.contains(&machine);
-        world.wait_until(Nanos::MAX, || is_founder || is_added()).await;
+        world.wait_until(Nanos::MAX, || owner != Owner::Plan || self.is_founder(machine) || is_added()).await;
+        // The error with which its data was marked as unfit to vote.
+        let mut marker = None;
         loop {
             world.wait_until(Nanos::MAX, || world.lock().machines[machine].downs == 0).await;
-            if !self.is_supervised.get() {
+            if service.is_stopped.get() {
                 return;
             }
             let began = world.now();
-            if began < world.heal_at() {
-                maybe_interrupt_start(world, machine, world.settings.spec.interrupted_starts_permille);
+            match owner {
+                Owner::Plan => self.follow_plan(machine, &service),
+                Owner::Operator(_) => self.follow_operator(machine, &service.unit.borrow(), &mut marker),
+                Owner::Drill(_) => {}
             }
-            let arguments = flags::in_any_form(world, machine, self.command_line(machine));
+            let arguments = service.unit.borrow().install(world, machine);
             let exit = run_process(world, machine, arguments).await;
-            let is_removed = || !world.members().contains(&machine);
-            match exit {
-                Exit::Killed | Exit::Signalled => {}
-                Exit::Success if is_removed() => return world.mark("server: a removed member exited"),
-                Exit::Failure(_) if self.has_disk_failed(machine, began) => {
-                    world.mark("server: disk error");
-                    world.excuse(ServerExcuse::DiskError);
+            service.exits.borrow_mut().push(exit.clone());
+            let restarts = match (&owner, exit) {
+                (Owner::Drill(_), _) => false,
+                (_, Exit::Killed | Exit::Signalled) => true,
+                (Owner::Plan, exit) => self.judge_planned_exit(machine, began, exit),
+                (Owner::Operator(checker), exit) => {
+                    let error = format!("{exit:?}");
+                    marker = MARKED.iter().copied().find(|text| error.contains(text)).or(marker);
+                    self.judge_operated_exit(machine, &service.unit.borrow(), checker, error)
                 }
-                // A join fails if no peer answers, or if none has applied the addition yet.
-                Exit::Failure(error) if !is_founder && is_failed_join(&error) => {
-                    world.excuse(ServerExcuse::FailedJoin);
-                    if is_removed() {
-                        return;
-                    }
-                }
-                Exit::Failure(error) if error.contains("--discovery-srv") && began < world.heal_at() => {
-                    world.excuse(ServerExcuse::FailedJoin)
-                }
-                Exit::Success | Exit::Failure(_) => {
-                    return world.fail(ViolationKind::Crash, "no-halt", finding!("exited: {exit:?}").by(machine));
-                }
+            };
+            if !restarts {
+                return;
             }
-            sleep(200 * MS).await;
+            sleep(restart_after).await;
         }
+    }
+
+    /// Prepares the next start of a member of the plan.
+    fn follow_plan(&self, machine: MachineId, service: &Service) {
+        if self.world.now() < self.world.heal_at() {
+            maybe_interrupt_start(&self.world, machine, self.world.settings.spec.interrupted_starts_permille);
+        }
+        service.unit.replace(self.planned_unit(machine));
+    }
+
+    /// Prepares the next start of an operator's member, and reports whether its data must still not vote.
+    fn follow_operator(&self, machine: MachineId, unit: &Unit, marker: &mut Option<&str>) {
+        let mounted = self.world.lock().machines[machine].volume.mounted_over.take();
+        if let Some(disk) = mounted {
+            self.swap_volume(machine, disk);
+            *marker = None;
+        }
+        marker.take_if(|text| unit.forces || unit.replaces_itself && *text == ROLLED_BACK);
+        self.world.emit(Event::Seen(Seen::Starting { machine, is_barred: marker.is_some() }));
+    }
+
+    /// Returns whether the member is restarted.
+    fn judge_planned_exit(&self, machine: MachineId, began: Nanos, exit: Exit) -> bool {
+        let world = &self.world;
+        let is_member = world.members().contains(&machine);
+        match exit {
+            Exit::Success if !is_member => {
+                world.mark("server: a removed member exited");
+                return false;
+            }
+            Exit::Failure(_) if self.has_disk_failed(machine, began) => {
+                world.mark("server: disk error");
+                world.excuse(ServerExcuse::DiskError);
+            }
+            Exit::Failure(error) if !self.is_founder(machine) && is_failed_join(&error) => {
+                world.excuse(ServerExcuse::FailedJoin);
+                return is_member;
+            }
+            Exit::Failure(error) if error.contains("--discovery-srv") && began < world.heal_at() => {
+                world.excuse(ServerExcuse::FailedJoin)
+            }
+            _ => {
+                world.fail(ViolationKind::Crash, "no-halt", finding!("exited: {exit:?}").by(machine));
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns whether the member is restarted.
+    fn judge_operated_exit(&self, machine: MachineId, unit: &Unit, checker: &'static str, error: String) -> bool {
+        let Unit { cluster, exits, .. } = *unit;
+        if !exits.iter().any(|text| error.contains(text)) {
+            self.world.fail(ViolationKind::Crash, checker, finding!("exited: {error}").by(machine));
+            return false;
+        }
+        self.world.excuse(ServerExcuse::ExpectedExit);
+        if error.contains(ROLLED_BACK) {
+            self.world.emit(Event::Seen(Seen::RollbackDetected { cluster, machine }));
+        }
+        self.world.emit(Event::Seen(Seen::Exited { cluster, machine, error }));
+        true
+    }
+
+    fn is_founder(&self, machine: MachineId) -> bool {
+        machine.place() < self.world.plan.founders
     }
 
     /// Returns whether a disk action has failed since `began`, recently enough to explain an exit now.
@@ -144,13 +225,13 @@ impl Cluster {
         host.volume.failed_at.is_some_and(|at| at >= began && is_recent(at))
     }
 
-    /// Returns the flags of the member on `machine`.
-    pub fn command_line(&self, machine: MachineId) -> Vec<String> {
-        let (world, is_founder) = (&self.world, machine.place() < self.world.plan.founders);
-        let mut members = if is_founder { MachineId::first(world.plan.founders).collect() } else { world.members() };
+    /// Returns the unit that the plan gives the member on `machine` now.
+    pub fn planned_unit(&self, machine: MachineId) -> Unit {
+        let joins = !self.is_founder(machine);
+        let mut members =
+            if joins { self.world.members() } else { MachineId::first(self.world.plan.founders).collect() };
         members.extend((!members.contains(&machine)).then_some(machine));
-        let state = format!("--initial-cluster-state={}", if is_founder { "new" } else { "existing" });
-        [flags::identity(world, machine, ORIGINAL, &members), flags::server(world, machine), vec![state]].concat()
+        Unit { joins, ..Unit::new(Owner::Plan, ORIGINAL, &members) }
     }
 }
 
@@ -165,118 +246,5 @@ pub(crate) fn maybe_interrupt_start(world: &World, machine: MachineId, odds: u32
 }
 
 fn is_failed_join(error: &str) -> bool {
-    ["cannot reach any member", "no member has peer URLs"].iter().any(|words| error.contains(words))
-}
-
-/// Runs `detcd` with `arguments` on a machine, until it ends.
-pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, arguments: Vec<String>) -> Exit {
-    run_for_output(world, machine, arguments).await.0
-}
-
-/// Like [`run_process`], for a subcommand. Returns its output or its error.
-pub(crate) async fn run_command(
-    world: &Arc<World>,
-    machine: MachineId,
-    arguments: Vec<String>,
-) -> Result<String, String> {
-    match run_for_output(world, machine, arguments).await {
-        (Exit::Success, output) => Ok(output),
-        (Exit::Failure(error), _) => Err(error),
-        (exit, _) => Err(format!("{exit:?}")),
-    }
-}
-
-async fn run_for_output(world: &Arc<World>, machine: MachineId, arguments: Vec<String>) -> (Exit, String) {
-    let process = Process::start(world, machine);
-    world.emit(Event::Started(machine, arguments.clone()));
-    let ((signals, mut received), (exited, mut exit)) = (mpsc::unbounded_channel(), oneshot::channel());
-    world.lock().machines[machine].signals = Some(signals);
-    world.lock().machines[machine].signalled_at = None;
-    let own = Arc::clone(&process);
-    let task = async move {
-        let next_signal = async || {
-            received.recv().await;
-            Signal::Terminate
-        };
-        let result = awaited("exit", pin!(main(arguments, next_signal))).await;
-        let (exit, output) = result.unwrap_or_else(|error| (Exit::Failure(error), String::new()));
-        if own.is_alive() {
-            Process::kill(&own.world, machine, Death::Exit, &format!("exited: {exit:?}"));
-            drop(exited.send((exit, output)));
-        }
-    };
-    spawn_in(process, Box::pin(task));
-    let limit = SHUTDOWN_TIME_MAX + 2 * world.election_timeout(machine);
-    loop {
-        if let Some(exit) = within(SECOND, &mut exit).await {
-            return exit.unwrap_or((Exit::Killed, String::new()));
-        }
-        let Machine { slowed_until, signalled_at, .. } = world.lock().machines[machine];
-        if signalled_at.is_some_and(|at| world.now() > at.max(slowed_until).saturating_add(limit)) {
-            let detail = finding!("still runs {} s after SIGTERM", limit / SECOND).by(machine);
-            world.fail(ViolationKind::Liveness, "shutdown", detail);
-        }
-    }
-}
-
-/// Runs a second `detcd` with `arguments` on a machine. It is paused and killed together with the member's process.
-/// Returns its output or its error, or `None` if the member is not running or dies meanwhile.
-pub(crate) async fn run_beside(
-    world: &World,
-    machine: MachineId,
-    arguments: Vec<String>,
-) -> Option<Result<String, String>> {
-    let process = world.lock().machines[machine].environment.upgrade()?;
-    let (exited, exit) = oneshot::channel();
-    let task = async move { drop(exited.send(main(arguments, std::future::pending).await)) };
-    spawn_in(Some(process).filter(|process| process.is_alive())?, Box::pin(task));
-    Some(exit.await.ok()?.map(|(_, output)| output))
-}
-
-/// Parses a command line, in which an argument that begins with `ETCD_` is an environment variable. An error comes with
-/// its exit status.
-pub(crate) fn parse_command(arguments: Vec<String>) -> Result<Command, (u8, String)> {
-    let (variables, arguments): (Vec<String>, _) = arguments.into_iter().partition(|it| it.starts_with("ETCD_"));
-    let variables =
-        variables.iter().filter_map(|it| it.split_once('=')).map(|(name, value)| (name.into(), value.into()));
-    parse(arguments, variables).map_err(|error| (error.exit_status(), error.to_string()))
-}
-
-/// Validates the flags of a server, and logs their warnings.
-pub(crate) fn configure(given: FlagValues) -> Result<Config, (u8, String)> {
-    let (config, given) = detcd::process::configure(given)?;
-    detcd::process::log_warnings(&config, &given);
-    Ok(config)
-}
-
-/// The server's `main`, without its runtime, log outputs and signal handlers. Also returns what it prints.
-async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) -> Result<(Exit, String), String> {
-    let (output, is_success) = match parse_command(arguments).map_err(|(_, error)| error)? {
-        Command::Run(given) => {
-            let config = configure(given).map_err(|(_, error)| error)?;
-            let signal = detcd::process::run(config, Host::start(), next_signal).await.map_err(|(_, error)| error)?;
-            return Ok((signal.map_or(Exit::Success, |_| Exit::Signalled), String::new()));
-        }
-        Command::Restore(arguments) => (detcd::restore::restore(&arguments)?, true),
-        Command::Verify(arguments) => detcd::verify::verify(&arguments).map(|it| (it.text, it.is_undamaged))?,
-        Command::CheckCerts(arguments) => {
-            detcd::check_certs::check_certs(&arguments).map(|it| (it.text, it.failures == 0))?
-        }
-        Command::Top(top) => {
-            top.run(Host::start()).await.map(|(text, errors)| (text + &errors.concat(), errors.is_empty()))?
-        }
-        Command::Gateway(proxy) => {
-            proxy.run(Host::start()).await.map(|()| (String::new(), true)).map_err(|error| error.to_string())?
-        }
-        Command::Version => (detcd::version::text(), true),
-        Command::Undelete(it) => {
-            Box::pin(detcd::undelete::run(&Host::start(), &it)).await.map(|()| (String::new(), true))?
-        }
-        Command::Migrate(it) => (Box::pin(detcd::migrate::run(&Host::start(), &it)).await?, true),
-        Command::Reconcile(it) => (Box::pin(detcd::reconcile::run(&Host::start(), &it)).await?, true),
-        Command::Help | Command::ArchiveNow(_) => {
-            unreachable!("the simulator does not ask for these")
-        }
-    };
-    if is_success { Ok((Exit::Success, output)) } else { Err(output) }
+    [UNREACHABLE, UNLISTED].iter().any(|words| error.contains(words))
 }

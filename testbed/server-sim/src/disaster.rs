@@ -19,19 +19,19 @@ use detcd_sim::scenario::Count;
 
 use crate::check::restored_view;
 use crate::clients::Clients;
-use crate::cluster::{Exit, maybe_interrupt_start, run_process};
+use crate::cluster::{Cluster, maybe_interrupt_start};
 use crate::ending::{self, voters};
 use crate::event::Event;
-use crate::flags;
 use crate::host::executor::spawn;
 use crate::host::process::{Death, Process};
 use crate::host::tcp::CLIENT_PORT;
 use crate::host::volume::Volume;
 use crate::host::world::{World, host_name, machine_of, within};
-use crate::settings::ORIGINAL;
+use crate::launch::{Exit, run_process};
+use crate::service::{Owner, Unit};
+use crate::settings::{ORIGINAL, RESTORED};
 
-pub(crate) const RESTORED: &str = "restored";
-pub(crate) const BACKUP: &str = "backup.db";
+const OWNER: Owner = Owner::Operator("recovery");
 
 /// Runs an operator's command in place of one member, and cuts the power of all machines. Then restores the last backup
 /// of the run, restores what `verify --save` finds on that machine, or forces a new cluster there. The new cluster must
@@ -42,10 +42,11 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
     // The recovered cluster must have at least the revision that the survivor has served.
     let Some(served) = read_all(clients, survivor, 0).await else { return };
     let served = served.header.unwrap_or_default().revision;
-    clients.cluster.is_supervised.set(false);
-    let force = [flags::identity(world, survivor, ORIGINAL, &[survivor]), vec!["--force-new-cluster".into()]].concat();
+    let cluster = &clients.cluster;
+    world.plan.nodes.machines().for_each(|machine| drop(cluster.disable(machine)));
+    let force = Unit { forces: true, ..Unit::new(OWNER, ORIGINAL, &[survivor]) };
     match below(nth(draw, 1), 4) {
-        0 | 1 => force_too_early(world, survivor, force.clone()).await,
+        0 | 1 => force_too_early(world, survivor, &force).await,
         // The proxy has no certificate for its own name.
         2 if !world.settings.has_tls => read_through_proxy(clients, survivor).await,
         _ => {}
@@ -58,13 +59,13 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
         machines[survivor].is_settled.then(|| machines[survivor].view.clone())
     };
     let recovered = match (below(nth(draw, 0), 3), clients.last_backup.take()) {
-        (0, Some(file)) => restore(world, &file).await,
+        (0, Some(file)) => restore(cluster, &file).await,
         (1, _) => {
-            serve(world, survivor, force);
+            serve(cluster, survivor, force);
             world.mark("server: forced a new cluster");
             Ok(Recovered { members: vec![survivor], revision: served, bump: 0, state: before })
         }
-        _ => restore_saved(world, survivor, served).await.map(|it| Recovered { state: before.or(it.state), ..it }),
+        _ => restore_saved(cluster, survivor, served).await.map(|it| Recovered { state: before.or(it.state), ..it }),
     };
     if let Err(error) = async { check(clients, recovered?).await }.await {
         world.fail(ViolationKind::Safety, "recovery", error);
@@ -113,12 +114,12 @@ fn dialled_by(world: &World, machine: MachineId, mut others: Vec<MachineId>) -> 
 }
 
 /// Restarts a member with `--force-new-cluster` while the others still run, which it must refuse.
-async fn force_too_early(world: &Arc<World>, machine: MachineId, flags: Vec<String>) {
+async fn force_too_early(world: &Arc<World>, machine: MachineId, unit: &Unit) {
     if dialled_by(world, machine, world.members()).is_empty() {
         return;
     }
     Process::kill(world, machine, Death::Exit, "killed");
-    let refused = run_process(world, machine, [flags, flags::server(world, machine)].concat());
+    let refused = run_process(world, machine, unit.flags(world, machine));
     match within(world.plan.converge_within_ns, refused).await {
         Some(Exit::Failure(error)) if error.contains("may still be running") => {
             world.mark("server: a forced cluster was refused");
@@ -157,7 +158,8 @@ async fn command(world: &Arc<World>, machine: MachineId, arguments: Vec<String>)
 }
 
 /// Restores what `verify --save` finds on a stopped member, which has served the revision `served`.
-async fn restore_saved(world: &Arc<World>, machine: MachineId, served: Revision) -> Result<Recovered, String> {
+async fn restore_saved(cluster: &Rc<Cluster>, machine: MachineId, served: Revision) -> Result<Recovered, String> {
+    let world = &cluster.world;
     let mut verify = vec!["verify".into(), format!("/data/{ORIGINAL}")];
     verify.extend(world.settings.draw.is_multiple_of(2).then(|| "--write-out=json".into()));
     verify.extend(world.lock().machines[machine].key_flag());
@@ -169,7 +171,7 @@ async fn restore_saved(world: &Arc<World>, machine: MachineId, served: Revision)
     if command(world, machine, verify).await.is_ok() {
         return Err(format!("`verify` on {machine} misses the corruption of {corrupted:?}"));
     }
-    let restored = restore(world, &saved).await?;
+    let restored = restore(cluster, &saved).await?;
     if restored.revision < served {
         return Err(format!("`verify --save` keeps revision {}, but {served} was served", restored.revision));
     }
@@ -186,41 +188,37 @@ fn corrupt_files(volume: &mut Volume, draw: u64) -> Vec<String> {
 }
 
 /// Restores a backup on the machines of the initial members, and starts them. Each must first reject a corrupt copy.
-async fn restore(world: &Arc<World>, file: &[u8]) -> Result<Recovered, String> {
-    let (state, draw) = (restored_view(file)?, nth(world.settings.draw, 18));
-    let bump = if permille(draw, 250) { 1_000_000 + below(nth(draw, 0), 1 << 40) as Revision } else { 0 };
-    let revisions = [format!("--bump-revision={bump}"), format!("--mark-compacted={}", bump > 0)];
+async fn restore(cluster: &Rc<Cluster>, file: &[u8]) -> Result<Recovered, String> {
+    let world = &cluster.world;
+    let state = restored_view(file)?;
+    let draw = nth(world.settings.draw, 18);
+    let bump = if permille(draw, 250) { 1_000_000 + below(nth(draw, 0), 1 << 40) } else { 0 };
     let members: Vec<MachineId> = MachineId::first(world.plan.founders).collect();
+    let unit = Unit::new(OWNER, RESTORED, &members);
     for machine in members.iter().copied() {
-        let identity = flags::identity(world, machine, RESTORED, &members);
-        let arguments = [vec!["restore".into(), format!("/{BACKUP}")], identity.clone(), revisions.to_vec()].concat();
+        let restore = async |file: &[u8]| {
+            let exit = cluster.restore(machine, &unit, file, bump).await;
+            Process::kill(world, machine, Death::PowerLoss, "lost power");
+            exit
+        };
         let mut corrupt = file.to_vec();
         corrupt[below(nth(world.settings.draw, 300 + machine.word()), file.len() as u64) as usize] ^= 1;
-        world.lock().machines[machine].volume.provision(BACKUP, &corrupt);
-        if command(world, machine, arguments.clone()).await.err().is_none_or(|error| !error.contains("checksum")) {
+        if !matches!(restore(&corrupt).await, Exit::Failure(error) if error.contains("checksum")) {
             return Err(format!("{machine} did not reject a corrupt backup for its checksum"));
         }
-        world.lock().machines[machine].volume.provision(BACKUP, file);
-        command(world, machine, arguments).await?;
-        world.lock().machines[machine].cluster = RESTORED;
-        serve(world, machine, identity);
+        match restore(file).await {
+            Exit::Success => serve(cluster, machine, unit.clone()),
+            exit => return Err(format!("`restore` failed on {machine}: {exit:?}")),
+        }
     }
     world.mark("server: restored a cluster");
-    Ok(Recovered { members, revision: state.revision(), bump, state: Some(state) })
+    Ok(Recovered { members, revision: state.revision(), bump: bump as Revision, state: Some(state) })
 }
 
-/// Runs a member of the recovered cluster. Its first start is often interrupted, and then repeated.
-fn serve(world: &Arc<World>, machine: MachineId, identity: Vec<String>) {
-    let world = Arc::clone(world);
-    spawn(async move {
-        let arguments = [identity, flags::server(&world, machine)].concat();
-        maybe_interrupt_start(&world, machine, 500);
-        let mut exit = run_process(&world, machine, arguments.clone()).await;
-        if matches!(exit, Exit::Killed | Exit::Signalled) {
-            exit = run_process(&world, machine, arguments).await;
-        }
-        world.fail(ViolationKind::Crash, "recovery", finding!("exited after the recovery: {exit:?}").by(machine));
-    });
+/// Runs a member of the recovered cluster. Its first start is often interrupted.
+fn serve(cluster: &Rc<Cluster>, machine: MachineId, unit: Unit) {
+    maybe_interrupt_start(&cluster.world, machine, 500);
+    cluster.start_service(machine, unit);
 }
 
 /// Reads all keys at `revision`. Returns `None` if auto-compaction or an alarm prevents that.

@@ -22,6 +22,7 @@ pub mod evidence;
 mod falsify;
 mod flags;
 mod host;
+mod launch;
 mod nemesis;
 mod operations;
 mod overload;
@@ -31,6 +32,7 @@ mod program;
 mod run;
 #[doc(hidden)]
 pub mod serve;
+mod service;
 mod settings;
 mod steps;
 mod testing;

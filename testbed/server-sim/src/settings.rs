@@ -30,6 +30,8 @@ pub(crate) struct Settings {
     pub has_dead_addresses: bool,
     pub has_firewall: bool,
     pub has_disaster: bool,
+    /// Whether all machines have the same volumes, because steps may copy disks between them.
+    pub has_equal_volumes: bool,
     /// Whether the faults may last 10 s or more. A shorter run has no drill that would cost more than all the rest.
     pub is_long: bool,
     pub short_io_permille: u64,
@@ -56,9 +58,6 @@ impl Settings {
         let is_for_program = scenario.program.is_some();
         let draw = prng.choose(Choice::Server, []);
         let mut spec = scenario.server.clone().unwrap_or_default();
-        if spec.operator.is_some() {
-            spec.operator = scenario.settled(seed).server.and_then(|server| server.operator);
-        }
         if is_for_program {
             spec.short_io_permille = Span::fixed(0);
             spec.socket_buffer_bytes = Span::fixed(1 << 20);
@@ -85,6 +84,7 @@ impl Settings {
             has_dead_addresses: has(3, spec.dead_address_permille),
             has_firewall: has(4, spec.firewall_permille) && spec.operator.is_none(),
             has_disaster: has(5, spec.disaster_permille),
+            has_equal_volumes: scenario.has_operator_steps(),
             is_long: scenario.phases.faults_ms.max >= 10_000,
             short_io_permille: pick(6, spec.short_io_permille),
             socket_buffer_bytes: pick(7, spec.socket_buffer_bytes) as usize,
@@ -103,9 +103,8 @@ impl Settings {
     }
 
     pub fn has_wal_dir(&self, machine: MachineId) -> bool {
-        // A sequence copies disks between the machines.
-        let has_sequence = self.spec.operator.as_ref().is_some_and(|operator| !operator.sequence.is_empty());
-        permille(nth(self.draw, 100 + if has_sequence { 0 } else { machine.word() }), self.spec.wal_dir_permille.into())
+        let number = if self.has_equal_volumes { 0 } else { machine.word() };
+        permille(nth(self.draw, 100 + number), self.spec.wal_dir_permille.into())
     }
 
     /// Draws whether a member has the optional setting `number`, with these odds out of 1,000. The members that serve a
@@ -191,3 +190,5 @@ impl KeyKind {
 
 /// The name of the first cluster of a run: its token, and the name of its directories.
 pub(crate) const ORIGINAL: &str = "original";
+/// The name of a cluster that is restored with another token.
+pub(crate) const RESTORED: &str = "restored";

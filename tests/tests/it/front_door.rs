@@ -12,7 +12,8 @@ const FAILING: &str = "name = 'failing'\nwhy = ''\nnodes = 3\nnetwork.loss_permi
     phases = { faults_ms = 1000, converge_within_ms = 2000 }
     server = { tls_permille = 0, drills_permille = 0, disaster_permille = 0 }";
 
-const PROGRAMS: [&str; 5] = ["detcd-sim", "detcd-run", "detcd-replay", "detcd-server-sim", "detcd-server-replay"];
+const PROGRAMS: [&str; 6] =
+    ["detcd-serve", "detcd-sim", "detcd-run", "detcd-replay", "detcd-server-sim", "detcd-server-replay"];
 
 /// Runs a command line in `directory` with the programs in `programs`, and returns its exit status and output.
 fn run(programs: &Path, directory: &Path, line: &str) -> (Option<i32>, String) {

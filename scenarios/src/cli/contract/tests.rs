@@ -110,6 +110,7 @@ fn the_table_has_the_evidence_and_the_claims_of_both_levels() {
     let mut rows = String::new();
     read_claims(&root.join("sim/src/check"), "", &mut claims);
     read_claims(&root.join("testbed/server-sim/src"), "server:", &mut claims);
+    read_claims(&root.join("sim/history/src/operator"), "server:", &mut claims);
     for section in Table::built_in().sections {
         for rule in &section.rules {
             let [succeeds, refused] = DIRECTIONS.map(|direction| {

@@ -1,6 +1,6 @@
 //! Makes the calls of a scenario's steps: each to one member, once.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use detcd_core::api::Request;
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
@@ -22,6 +22,8 @@ pub trait StepDialer: Dialer {
 
 /// The connections of the steps.
 pub struct StepCalls<D: Dialer> {
+    /// Whether the calls go into the history.
+    pub are_recorded: Cell<bool>,
     dialer: D,
     timeout: Nanos,
     connections: RefCell<SortedMap<MachineId, D::Connection>>,
@@ -30,7 +32,7 @@ pub struct StepCalls<D: Dialer> {
 impl<D: StepDialer> StepCalls<D> {
     /// Creates a client whose calls have this `timeout`.
     pub fn new(dialer: D, timeout: Nanos) -> StepCalls<D> {
-        StepCalls { dialer, timeout, connections: RefCell::default() }
+        StepCalls { are_recorded: true.into(), dialer, timeout, connections: RefCell::default() }
     }
 
     /// Makes a call, and records it.
@@ -39,7 +41,7 @@ impl<D: StepDialer> StepCalls<D> {
         let deadline = dialer.now() + self.timeout;
         let silence = || if dialer.now() >= deadline { TIMEOUT } else { UNREACHABLE }.to_string();
         let connection = dialer.within(self.timeout, self.connect(call.machine)).await.flatten().ok_or_else(silence)?;
-        let op = dialer.new_op(&call);
+        let op = if self.are_recorded.get() { dialer.new_op(&call) } else { None };
         if let Some(op) = op {
             dialer.record(HistoryEvent::Invoke { op, client: dialer.new_client(), request: call.request.clone() });
         }

@@ -114,7 +114,7 @@ impl Collector {
             let fault = ActiveFault { kind, machine, cut: facts.cut.clone() };
             let label = facts.fault_label.clone().unwrap_or_else(|| describe::fault(kind.name(), machine, &facts.cut));
             let label = with_leader(&label, self.cluster.leader());
-            self.overview.faults.push(Bar { from: at, to: at, label, has_failed: false });
+            self.overview.faults.push(Bar { from: at, to: at, label, ..Bar::default() });
             self.faults.insert(number, (self.overview.faults.len() - 1, fault));
         }
         let Some((index, fault)) = self.faults.get(&number) else { return };
@@ -236,6 +236,7 @@ impl Collector {
             to: (step.start_ms + step.duration_ms) * MS,
             label: format!("{} (line {})", step.step, step.line),
             has_failed: step.is_unexpected_error || step.has_failed,
+            is_disruptive: step.is_disruptive,
         }));
         overview.steps.sort_by_key(|step| step.from);
         for periods in &mut self.periods {

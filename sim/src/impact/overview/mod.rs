@@ -20,7 +20,6 @@ pub use self::headline::Headline;
 pub use self::incident::Incident;
 pub(super) use self::incident::{Attempt, Kind};
 pub use self::outage::Outage;
-pub(super) use self::outage::is_disruptive;
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::sorted::SortedMap;
@@ -119,6 +118,8 @@ pub struct Bar {
     pub label: String,
     /// Whether it is a step that has failed.
     pub has_failed: bool,
+    /// Whether it is a step that can begin an outage.
+    pub is_disruptive: bool,
 }
 
 impl Bucket {

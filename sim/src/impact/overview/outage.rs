@@ -10,20 +10,6 @@ use crate::history::{MS, Nanos};
 const RECENT: Nanos = 3_000 * MS;
 const NAMED_MAX: usize = 3;
 
-/// The commands of steps that are no faults, but can begin an outage.
-const DISRUPTIVE: [&str; 10] = [
-    "alarm raise",
-    "compact",
-    "defrag",
-    "fill",
-    "member add",
-    "member promote",
-    "member remove",
-    "move-leader",
-    "rate",
-    "start",
-];
-
 /// A time in which writes, or linearizable reads, were due and none succeeded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outage {
@@ -95,11 +81,6 @@ pub(super) fn causes(periods: &[(Nanos, Nanos, Cause)], from: Nanos, to: Nanos) 
     all.filter(|(_, ns)| ns * 7 > to - from).collect()
 }
 
-/// Returns whether a step is no fault, but can begin an outage.
-pub(in crate::impact) fn is_disruptive(step: &str) -> bool {
-    DISRUPTIVE.iter().any(|command| step.trim_start_matches("until ").starts_with(command))
-}
-
 /// Returns the labels of the first bars. A fault that strikes a member twice is named once.
 fn labels(bars: &[&Bar]) -> Vec<String> {
     let plain = |label: &str| label.replace(" (leader)", "");
@@ -118,7 +99,7 @@ fn labels(bars: &[&Bar]) -> Vec<String> {
 impl Overview {
     /// Returns the faults, and the steps that can begin an outage.
     pub(super) fn disturbances(&self) -> impl Iterator<Item = &Bar> {
-        self.faults.iter().chain(self.steps.iter().filter(|step| is_disruptive(&step.label)))
+        self.faults.iter().chain(self.steps.iter().filter(|step| step.is_disruptive))
     }
 
     /// Names the faults that were active at `from` and a later step, or else the fault that has ended last. Then names
@@ -131,7 +112,7 @@ impl Overview {
         let mut named = Vec::from_iter(faults.clone().filter(|fault| fault.to >= from));
         // A step that follows an alarm has not raised it.
         let raised = self.alarm_start(from).unwrap_or(latest);
-        let step = self.steps.iter().filter(is_recent).rfind(|step| step.from <= raised && is_disruptive(&step.label));
+        let step = self.steps.iter().filter(is_recent).rfind(|step| step.from <= raised && step.is_disruptive);
         named.extend(step.filter(|step| step.to >= from || named.iter().all(|fault| fault.from < step.from)));
         named.sort_by_key(|bar| Reverse(bar.from));
         let ended = faults.max_by_key(|fault| fault.to).map(|fault| format!("the end of {}", fault.label));

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb as pb;
 
+use super::disruption::Disruption;
+use super::hosts::{self, Act, HostCommand, OWN_VERBS, Setting};
 use super::keys;
 use super::words::{Arguments, Variables, bytes, choice, split, unknown, value_size};
 use crate::machine::MachineId;
@@ -32,7 +34,7 @@ const REQUESTS: [&str; 13] = [
 const OTHERS: [&str; 9] = ["fill", "rate", "start", "stop", "partition", "heal", "resume", "cancel", "sleep"];
 pub(super) const ALARMS: [&str; 2] = ["nospace", "corrupt"];
 /// How long `restart` keeps a member down by default.
-const RESTART_MS: u64 = 1_000;
+pub(crate) const RESTART_MS: u64 = 1_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Command {
@@ -60,9 +62,14 @@ pub(crate) enum Command {
     Watch(Watch),
     /// Stops the keepalives of the step with this name.
     Cancel(String),
-    Fault(Box<FaultSpec>),
+    Fault {
+        spec: Box<FaultSpec>,
+        /// Whether the step lasts as long as its fault, so that two `restart`s do not overlap.
+        is_awaited: bool,
+    },
     Heal(Option<FaultTarget>),
-    Start(FaultTarget, Box<KnobSpec>),
+    Start(FaultTarget, Box<KnobSpec>, Vec<Setting>),
+    Host(Box<HostCommand>),
     Rate(u64),
     Sleep {
         us: u64,
@@ -99,10 +106,13 @@ impl Command {
         match verb.to_ascii_lowercase().as_str() {
             "txn" => keys::txn(rest, variables).map(|txn| Command::Send(Request::Txn(txn))),
             "start" => start(rest),
-            "restart" if text.contains('=') => Err("to change a knob, use `stop`, and then `start … with`".into()),
+            "restart" if rest.iter().any(|word| *word == "with" || word.contains('=')) => {
+                Err("to change a knob or a flag, use `stop`, and then `start … with`".into())
+            }
             "stop" => fault(FaultKind::Restart, rest, None),
             "restart" => fault(FaultKind::Restart, rest, Some(Span::fixed(RESTART_MS))),
             verb if let Ok(kind) = toml::Value::from(verb).try_into() => fault(kind, rest, None),
+            verb if let Some(act) = OWN_VERBS.into_iter().find(|act| act.name() == verb) => hosts::parse(act, rest),
             verb => Arguments::read(rest, variables, |args| with_arguments(verb, args)),
         }
     }
@@ -154,11 +164,30 @@ impl Command {
         }
     }
 
+    /// Returns whether it is no fault, but can begin an outage.
+    pub fn is_disruptive(&self) -> bool {
+        match self {
+            Command::Host(command) => ![Act::Image, Act::Backup].contains(&command.act),
+            Command::Rate(_) | Command::Start(..) => true,
+            _ => Disruption::of(self).is_some(),
+        }
+    }
+
+    /// Returns the sizes of the values that its request may put.
+    pub fn put_sizes(&self) -> Vec<u64> {
+        match self {
+            Command::Send(Request::Put(put)) => vec![put.value.len() as u64],
+            Command::Send(Request::Txn(txn)) => keys::put_sizes(txn),
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns the members that it names.
     pub fn places(&self) -> Vec<&FaultTarget> {
         match self {
-            Command::Fault(spec) => [&spec.place].into_iter().chain(&spec.to).chain(&spec.via).collect(),
-            Command::About(place, _) | Command::Heal(Some(place)) | Command::Start(place, _) => vec![place],
+            Command::Fault { spec, .. } => [&spec.place].into_iter().chain(&spec.to).chain(&spec.via).collect(),
+            Command::About(place, _) | Command::Heal(Some(place)) | Command::Start(place, ..) => vec![place],
+            Command::Host(command) => vec![&command.place],
             Command::Until(Condition::Ready(place) | Condition::Down(place) | Condition::Leads(place)) => vec![place],
             _ => Vec::new(),
         }
@@ -196,7 +225,8 @@ fn with_arguments(verb: &str, args: &mut Arguments<'_>) -> Result<Command, Strin
         },
         _ => {
             let kinds = FaultKind::ALL.iter().filter(|kind| !kind.is_for_programs()).map(|kind| kind.name());
-            return Err(unknown("command", verb, REQUESTS.into_iter().chain(OTHERS).chain(kinds)));
+            let known = REQUESTS.into_iter().chain(OTHERS).chain(OWN_VERBS.map(|act| act.name()));
+            return Err(unknown("command", verb, known.chain(kinds)));
         }
     })
 }
@@ -285,7 +315,7 @@ fn fill(words: &[&str]) -> Result<Command, String> {
 }
 
 /// Parses members, if there are any words. Unlike in `[[faults]]`, a list, a plural or a name means all of them.
-fn place(words: &[&str]) -> Result<Option<FaultTarget>, String> {
+pub(super) fn place(words: &[&str]) -> Result<Option<FaultTarget>, String> {
     let text = words.join(" ").to_ascii_lowercase().replace(" and ", " ");
     let Some(first) = text.split_whitespace().next() else { return Ok(None) };
     let mut place = FaultTarget::try_from(text.clone())?;
@@ -345,6 +375,7 @@ fn fault(kind: FaultKind, words: &[&str], default_duration_ms: Option<Span>) -> 
     let strength = if kind.has_permille_strength() { "`by` of a percentage, or of permille" } else { "`by`" };
     let mut spec = FaultSpec::parse(&format!("{{ {} }}", entries.join(", ")))?;
     spec = FaultSpec { place: place.unwrap_or_default(), to, via, at_ms: Some(vec![0]), ..spec };
+    let is_awaited = spec.duration_ms.is_none() && default_duration_ms.is_some();
     spec.duration_ms = spec.duration_ms.or(default_duration_ms);
     spec.check().map_err(|(_, what)| {
         what.replace("`strength`", strength).replace("`flap_ms`", "`flapping`").replace("`duration_ms`", "`for`")
@@ -352,11 +383,13 @@ fn fault(kind: FaultKind, words: &[&str], default_duration_ms: Option<Span>) -> 
     if !kind.can_end_early() && spec.duration_ms.is_none() {
         return Err(format!("fault `{}` cannot be healed, so it needs a duration, such as `for 5s`", kind.name()));
     }
-    Ok(Command::Fault(spec.into()))
+    Ok(Command::Fault { spec: spec.into(), is_awaited })
 }
 
-/// Parses `PLACE [with] [KNOB=VALUE...]`. A knob may be named by its flag.
+/// Parses `PLACE [with] [KNOB=VALUE...] [FLAG...]`. A knob may be named by its flag.
 fn start(words: &[&str]) -> Result<Command, String> {
+    let settings = words.iter().filter_map(|word| Setting::parse(word)).collect::<Result<_, _>>()?;
+    let words = Vec::from_iter(words.iter().copied().filter(|word| Setting::parse(word).is_none()));
     let members = Vec::from_iter(words.iter().copied().filter(|word| !word.contains('=') && *word != "with"));
     let to_entry = |(name, value): (&str, &str)| {
         let knob = knob_flags().find(|(_, flag, _)| name.strip_prefix("--") == Some(flag));
@@ -369,5 +402,6 @@ fn start(words: &[&str]) -> Result<Command, String> {
     if let Some(other) = knobs.fields().iter().find(|knob| knob.span.is_some() && !names.contains(&knob.name)) {
         return Err(format!("`start` cannot change `{}`, only {}", other.name, names.join(", ")));
     }
-    Ok(Command::Start(place(&members)?.ok_or("the member is missing, such as `m2` or `all`")?, knobs.into()))
+    let place = place(&members)?.ok_or("the member is missing, such as `m2` or `all`")?;
+    Ok(Command::Start(place, knobs.into(), settings))
 }

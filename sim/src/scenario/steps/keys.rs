@@ -98,6 +98,16 @@ pub(super) fn txn(words: &[&str], variables: &Variables) -> Result<pb::TxnReques
     parser.words.first().map_or(Ok(txn), |word| Err(format!("unexpected `{word}`")))
 }
 
+/// Returns the sizes of the values in both branches of a transaction.
+pub(super) fn put_sizes(txn: &pb::TxnRequest) -> Vec<u64> {
+    let sizes = |op: &pb::RequestOp| match &op.request {
+        Some(Op::RequestPut(put)) => vec![put.value.len() as u64],
+        Some(Op::RequestTxn(txn)) => put_sizes(txn),
+        _ => Vec::new(),
+    };
+    txn.success.iter().chain(&txn.failure).flat_map(sizes).collect()
+}
+
 struct TxnParser<'a> {
     words: &'a [&'a str],
     variables: &'a Variables,

@@ -2,6 +2,7 @@
 
 mod command;
 mod disruption;
+mod hosts;
 mod keys;
 mod spell;
 mod validate;
@@ -12,8 +13,11 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::command::Watch;
-pub(crate) use self::command::{Command, Condition, health_check};
+pub(crate) use self::command::{Command, Condition, RESTART_MS, health_check};
 pub use self::disruption::Disruption;
+pub(crate) use self::hosts::HostCommand;
+pub(super) use self::hosts::host;
+pub use self::hosts::{Act, Operation, Setting};
 pub use self::spell::{Speller, spell_duration};
 pub(crate) use self::words::Variables;
 use super::{FaultTarget, Scenario};
@@ -79,13 +83,27 @@ impl Step {
         self.until.is_some() || self.within_us.is_some()
     }
 
-    pub(crate) fn command(&self, variables: &Variables) -> Result<Command, String> {
-        match (&self.action, &self.until) {
+    /// Returns the sizes of the values that its request may put. There are none if it has a variable besides `$rev`.
+    #[doc(hidden)]
+    pub fn put_sizes(&self) -> Vec<u64> {
+        self.command(&Variables::from([("rev".into(), 1)]), false).as_ref().map(Command::put_sizes).unwrap_or_default()
+    }
+
+    /// Returns the first word of its `do`.
+    #[doc(hidden)]
+    pub fn verb(&self) -> String {
+        let mut words = self.action.iter().flat_map(|text| text.split_whitespace());
+        words.find(|word| *word != "etcdctl").unwrap_or_default().to_ascii_lowercase()
+    }
+
+    pub(crate) fn command(&self, variables: &Variables, has_operator: bool) -> Result<Command, String> {
+        let command = match (&self.action, &self.until) {
             (Some(action), None) => Command::parse(action, variables),
             (None, Some(condition)) => Command::parse_condition(condition, variables),
             (None, None) if self.at_us.or(self.after_us).is_some() => Ok(Command::Sleep { us: 0 }),
             _ => Err("a step has either `do` or `until`".into()),
-        }
+        };
+        if has_operator { command?.for_operator() } else { command }
     }
 
     /// Returns how long it waits for a leader, a condition or the expected result.
@@ -118,7 +136,8 @@ impl Scenario {
     fn parsed_steps(&self) -> impl Iterator<Item = (&Step, Result<Command, String>)> {
         let mut variables = Variables::from([("rev".into(), 1)]);
         self.steps.iter().map(move |step| {
-            let command = validate::check_length(step).and_then(|()| step.command(&variables));
+            let command =
+                validate::check_length(step).and_then(|()| step.command(&variables, self.operator().is_some()));
             if command.as_ref().map_or(true, Command::is_request) {
                 variables.extend(step.name.clone().map(|name| (name, 1)));
             }
@@ -140,7 +159,7 @@ impl Scenario {
     /// Returns the indexes of the steps that begin faults.
     #[doc(hidden)]
     pub fn fault_steps(&self) -> Vec<usize> {
-        self.steps_with(|command| matches!(command, Command::Fault(_)))
+        self.steps_with(|command| matches!(command, Command::Fault { .. }))
     }
 
     fn steps_with(&self, is_wanted: fn(&Command) -> bool) -> Vec<usize> {
@@ -160,8 +179,8 @@ impl Scenario {
 
     /// Returns the highest number of a machine that a step adds, or 0.
     pub(crate) fn last_added_machine(&self) -> u64 {
-        let additions = self.steps.iter().filter(|step| step.text().contains("add"));
-        let number = |step: &Step| match step.command(&Variables::new()) {
+        let additions = self.steps.iter().filter(|step| step.until.is_some() || step.verb() == "member");
+        let number = |step: &Step| match step.command(&Variables::new(), self.operator().is_some()) {
             Ok(Command::Add { machine, .. }) => machine.number(),
             _ => 0,
         };
@@ -181,14 +200,15 @@ impl Scenario {
     /// Returns whether a step injects a fault or is a [`Disruption`].
     #[doc(hidden)]
     pub fn has_disruptive_steps(&self) -> bool {
-        self.commands().any(|(_, command)| matches!(command, Command::Fault(_)) || Disruption::of(&command).is_some())
+        self.commands()
+            .any(|(_, command)| matches!(command, Command::Fault { .. }) || Disruption::of(&command).is_some())
     }
 
     /// Returns the kinds of the steps' faults.
     #[doc(hidden)]
     pub fn step_fault_kinds(&self) -> impl Iterator<Item = super::FaultKind> {
         self.commands()
-            .filter_map(|(_, command)| if let Command::Fault(spec) = command { Some(spec.kind) } else { None })
+            .filter_map(|(_, command)| if let Command::Fault { spec, .. } = command { Some(spec.kind) } else { None })
     }
 
     /// Makes each `rate` step only wait for its time, because a program has no workload. Returns whether there was one.
@@ -223,7 +243,7 @@ impl Scenario {
         for (step, command) in self.commands() {
             let own_us = match &command {
                 Command::Fill { keys, .. } => (keys / FILL_WINDOW).saturating_mul(500_000).saturating_add(timeout_us),
-                Command::Fault(spec) => spec.duration_ms.map_or(0, |span| span.max * 1_000),
+                Command::Fault { spec, .. } => spec.duration_ms.map_or(0, |span| span.max * 1_000),
                 Command::Sleep { us } => *us,
                 other if other.is_request() => timeout_us / divisor,
                 _ => 0,
@@ -232,7 +252,9 @@ impl Scenario {
             let own_us = own_us.saturating_add(if waits { step.within_us.unwrap_or(WITHIN_US / divisor) } else { 0 });
             now_us = step.after_us.unwrap_or(0).saturating_add(now_us).max(step.at_us.unwrap_or(0));
             end_us = now_us.saturating_add(own_us).max(end_us);
-            if !step.background && !matches!(command, Command::Fault(spec) if spec.kind != super::FaultKind::Restart) {
+            if !step.background
+                && !matches!(command, Command::Fault { spec, .. } if spec.kind != super::FaultKind::Restart)
+            {
                 now_us = now_us.saturating_add(own_us);
             }
         }

@@ -1,4 +1,5 @@
-//! Writes requests as the commands of steps, for the shrinker.
+//! Writes requests as the commands of steps, for the shrinker. Each request is destructured without `..`, so that a
+//! new field is a compile error here.
 
 use bytes::Bytes;
 use detcd_core::accounts::prefix_range;
@@ -45,26 +46,42 @@ fn range(key: &Bytes, end: &Bytes) -> String {
     }
 }
 
-fn get(it: &pb::RangeRequest) -> Option<String> {
+fn get(request: &pb::RangeRequest) -> Option<String> {
+    let pb::RangeRequest {
+        ref key,
+        ref range_end,
+        limit,
+        revision,
+        sort_order,
+        sort_target,
+        serializable,
+        keys_only,
+        count_only,
+        min_mod_revision,
+        max_mod_revision,
+        min_create_revision,
+        max_create_revision,
+    } = *request;
     let parts = [
-        format!("get {}", range(&it.key, &it.range_end)),
-        number("--rev", it.revision),
-        number("--limit", it.limit),
-        switch(&format!("--order={}", ORDERS.get(it.sort_order as usize)?), it.sort_order != 0),
-        switch(&format!("--sort-by={}", SORT_TARGETS.get(it.sort_target as usize)?), it.sort_target != 0),
-        switch("--consistency=s", it.serializable),
-        switch("--keys-only", it.keys_only),
-        switch("--count-only", it.count_only),
-        number("--min-mod-rev", it.min_mod_revision),
-        number("--max-mod-rev", it.max_mod_revision),
-        number("--min-create-rev", it.min_create_revision),
-        number("--max-create-rev", it.max_create_revision),
+        format!("get {}", range(key, range_end)),
+        number("--rev", revision),
+        number("--limit", limit),
+        switch(&format!("--order={}", ORDERS.get(sort_order as usize)?), sort_order != 0),
+        switch(&format!("--sort-by={}", SORT_TARGETS.get(sort_target as usize)?), sort_target != 0),
+        switch("--consistency=s", serializable),
+        switch("--keys-only", keys_only),
+        switch("--count-only", count_only),
+        number("--min-mod-rev", min_mod_revision),
+        number("--max-mod-rev", max_mod_revision),
+        number("--min-create-rev", min_create_revision),
+        number("--max-create-rev", max_create_revision),
     ];
     Some(parts.concat())
 }
 
-fn delete(it: &pb::DeleteRangeRequest) -> String {
-    format!("del {}{}", range(&it.key, &it.range_end), switch("--prev-kv", it.prev_kv))
+fn delete(request: &pb::DeleteRangeRequest) -> String {
+    let pb::DeleteRangeRequest { ref key, ref range_end, prev_kv } = *request;
+    format!("del {}{}", range(key, range_end), switch("--prev-kv", prev_kv))
 }
 
 /// Names the machine of a member of the core level, whose ID is that machine's number.
@@ -92,36 +109,43 @@ pub struct Speller {
 impl Speller {
     /// Returns the command that sends `request`, if there is one.
     pub fn request(&mut self, request: &Request) -> Option<String> {
-        Some(match request {
-            Request::Range(it) => get(it)?,
-            Request::Put(it) => self.put(it),
-            Request::DeleteRange(it) => delete(it),
-            Request::Txn(it) => self.txn(it)?,
-            Request::Compact(it) => format!("compact {}{}", it.revision, switch("--physical", it.physical)),
-            Request::LeaseGrant(it) => format!("lease grant {}{}", it.ttl, number("--id", self.lease(it.id))),
-            Request::LeaseRevoke(it) => format!("lease revoke {}", self.lease(it.id)),
-            Request::LeaseKeepAlive(it) => format!("lease keep-alive --once {}", self.lease(it.id)),
-            Request::LeaseTimeToLive(it) => {
-                format!("lease timetolive {}{}", self.lease(it.id), switch("--keys", it.keys))
+        Some(match *request {
+            Request::Range(ref it) => get(it)?,
+            Request::Put(ref it) => self.put(it),
+            Request::DeleteRange(ref it) => delete(it),
+            Request::Txn(ref it) => self.txn(it)?,
+            Request::Compact(pb::CompactionRequest { revision, physical }) => {
+                format!("compact {revision}{}", switch("--physical", physical))
             }
-            Request::LeaseLeases(_) => "lease list".into(),
-            Request::Status(_) => "endpoint status".into(),
-            Request::HashKv(it) => format!("endpoint hashkv{}", number("--rev", it.revision)),
-            Request::Defragment(_) => "defrag".into(),
-            Request::MoveLeader(it) => format!("move-leader {}", member(it.target_id)?),
-            Request::MemberList(it) => format!("member list{}", switch("--consistency=s", !it.linearizable)),
-            Request::MemberAdd(it) => format!("member add {}{}", member(it.id)?, switch("--learner", it.is_learner)),
-            Request::MemberRemove(it) => format!("member remove {}", member(it.id)?),
-            Request::MemberPromote(it) => format!("member promote {}", member(it.id)?),
-            Request::Alarm(it) => match it.action() {
+            Request::LeaseGrant(pb::LeaseGrantRequest { ttl, id }) => {
+                format!("lease grant {ttl}{}", number("--id", self.lease(id)))
+            }
+            Request::LeaseRevoke(pb::LeaseRevokeRequest { id }) => format!("lease revoke {}", self.lease(id)),
+            Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id }) => {
+                format!("lease keep-alive --once {}", self.lease(id))
+            }
+            Request::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id, keys }) => {
+                format!("lease timetolive {}{}", self.lease(id), switch("--keys", keys))
+            }
+            Request::LeaseLeases(pb::LeaseLeasesRequest {}) => "lease list".into(),
+            Request::Status(pb::StatusRequest {}) => "endpoint status".into(),
+            Request::HashKv(pb::HashKvRequest { revision }) => format!("endpoint hashkv{}", number("--rev", revision)),
+            Request::Defragment(pb::DefragmentRequest {}) => "defrag".into(),
+            Request::MoveLeader(pb::MoveLeaderRequest { target_id }) => format!("move-leader {}", member(target_id)?),
+            Request::MemberList(pb::MemberListRequest { linearizable }) => {
+                format!("member list{}", switch("--consistency=s", !linearizable))
+            }
+            // The URLs follow from the machine.
+            Request::MemberAdd(pb::MemberAddRequest { peer_ur_ls: _, is_learner, id }) => {
+                format!("member add {}{}", member(id)?, switch("--learner", is_learner))
+            }
+            Request::MemberRemove(pb::MemberRemoveRequest { id }) => format!("member remove {}", member(id)?),
+            Request::MemberPromote(pb::MemberPromoteRequest { id }) => format!("member promote {}", member(id)?),
+            Request::Alarm(pb::AlarmRequest { action, member_id, alarm }) => match action.try_into().ok()? {
                 AlarmAction::Get => "alarm list".into(),
                 AlarmAction::Deactivate => "alarm disarm".into(),
                 AlarmAction::Activate => {
-                    format!(
-                        "alarm raise {} {}",
-                        ALARMS.get((it.alarm as usize).checked_sub(1)?)?,
-                        member(it.member_id)?
-                    )
+                    format!("alarm raise {} {}", ALARMS.get((alarm as usize).checked_sub(1)?)?, member(member_id)?)
                 }
             },
             _ => return None,
@@ -129,14 +153,25 @@ impl Speller {
     }
 
     /// Returns the command that creates this watcher.
-    pub fn watch(it: &pb::WatchCreateRequest) -> String {
+    pub fn watch(request: &pb::WatchCreateRequest) -> String {
+        // A step has one watcher on its stream, which needs no ID.
+        let pb::WatchCreateRequest {
+            ref key,
+            ref range_end,
+            start_revision,
+            progress_notify,
+            ref filters,
+            prev_kv,
+            watch_id: _,
+            fragment,
+        } = *request;
         let parts = [
-            format!("watch {}", range(&it.key, &it.range_end)),
-            number("--rev", it.start_revision),
-            switch("--prev-kv", it.prev_kv),
-            switch("--progress-notify", it.progress_notify),
-            switch("--fragment", it.fragment),
-            (0..).zip(FILTERS).map(|(filter, flag)| switch(flag, it.filters.contains(&filter))).collect(),
+            format!("watch {}", range(key, range_end)),
+            number("--rev", start_revision),
+            switch("--prev-kv", prev_kv),
+            switch("--progress-notify", progress_notify),
+            switch("--fragment", fragment),
+            (0..).zip(FILTERS).map(|(filter, flag)| switch(flag, filters.contains(&filter))).collect(),
         ];
         parts.concat()
     }
@@ -145,26 +180,27 @@ impl Speller {
         if self.is_exact || id == 0 { id } else { ordinal(&mut self.leases, id) as i64 }
     }
 
-    fn put(&mut self, it: &pb::PutRequest) -> String {
-        let value = match self.is_exact || it.value.is_empty() {
-            true => word(&it.value),
-            false => format!("v{} --size={}", ordinal(&mut self.values, it.value.clone()), it.value.len()),
+    fn put(&mut self, request: &pb::PutRequest) -> String {
+        let pb::PutRequest { ref key, ref value, lease, prev_kv, ignore_value, ignore_lease } = *request;
+        let value = match self.is_exact || value.is_empty() {
+            true => word(value),
+            false => format!("v{} --size={}", ordinal(&mut self.values, value.clone()), value.len()),
         };
         let parts = [
-            format!("put {} {value}", word(&it.key)),
-            number("--lease", self.lease(it.lease)),
-            switch("--prev-kv", it.prev_kv),
-            switch("--ignore-value", it.ignore_value),
-            switch("--ignore-lease", it.ignore_lease),
+            format!("put {} {value}", word(key)),
+            number("--lease", self.lease(lease)),
+            switch("--prev-kv", prev_kv),
+            switch("--ignore-value", ignore_value),
+            switch("--ignore-lease", ignore_lease),
         ];
         parts.concat()
     }
 
-    fn txn(&mut self, it: &pb::TxnRequest) -> Option<String> {
+    fn txn(&mut self, pb::TxnRequest { compare, success, failure }: &pb::TxnRequest) -> Option<String> {
         let clauses: [(&str, Option<Vec<String>>); 3] = [
-            ("if", it.compare.iter().map(|compare| self.compare(compare)).collect()),
-            ("then", it.success.iter().map(|op| self.op(op)).collect()),
-            ("else", it.failure.iter().map(|op| self.op(op)).collect()),
+            ("if", compare.iter().map(|compare| self.compare(compare)).collect()),
+            ("then", success.iter().map(|op| self.op(op)).collect()),
+            ("else", failure.iter().map(|op| self.op(op)).collect()),
         ];
         clauses.into_iter().try_fold("txn".to_string(), |text, (keyword, parts)| {
             let parts = parts?;
@@ -172,8 +208,8 @@ impl Speller {
         })
     }
 
-    fn op(&mut self, op: &pb::RequestOp) -> Option<String> {
-        match op.request.as_ref()? {
+    fn op(&mut self, pb::RequestOp { request }: &pb::RequestOp) -> Option<String> {
+        match request.as_ref()? {
             Op::RequestRange(it) => get(it),
             Op::RequestPut(it) => Some(self.put(it)),
             Op::RequestDeleteRange(it) => Some(delete(it)),
@@ -181,14 +217,15 @@ impl Speller {
         }
     }
 
-    fn compare(&mut self, it: &pb::Compare) -> Option<String> {
-        let operand = match it.target_union.as_ref()? {
+    fn compare(&mut self, compare: &pb::Compare) -> Option<String> {
+        let pb::Compare { result, target, ref key, ref range_end, ref target_union } = *compare;
+        let operand = match target_union.as_ref()? {
             TargetUnion::Version(n) | TargetUnion::CreateRevision(n) | TargetUnion::ModRevision(n) => n.to_string(),
             TargetUnion::Lease(id) => self.lease(*id).to_string(),
             TargetUnion::Value(value) => word(value),
         };
-        let end = if it.range_end.is_empty() { String::new() } else { format!("..{}", word(&it.range_end)) };
-        let target = COMPARE_TARGETS.get(it.target as usize)?;
-        Some(format!("{target}({}{end}) {} {operand}", word(&it.key), OPERATORS.get(it.result as usize)?))
+        let end = if range_end.is_empty() { String::new() } else { format!("..{}", word(range_end)) };
+        let target = COMPARE_TARGETS.get(target as usize)?;
+        Some(format!("{target}({}{end}) {} {operand}", word(key), OPERATORS.get(result as usize)?))
     }
 }

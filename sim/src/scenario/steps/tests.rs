@@ -38,7 +38,7 @@ fn other_spellings_mean_the_same() {
         ["KILL m1 and m2", "kill all m1, m2"],
         ["loss 30% on m1 for 1 minute", "loss m1 by 300 for 60s"],
         ["partition m1 from followers", "isolate m1 to all followers"],
-        ["restart m1", "stop m1 for 1s"],
+        ["restart m1 for 1s", "stop m1 for 1s"],
         ["start m1 --quota-backend-bytes=2048", "start m1 with quota=2KiB"],
     ] {
         let [one, other] = pair.map(|text| Command::parse(text, &Variables::new()).expect(text));
@@ -60,6 +60,16 @@ fn a_mistake_is_reported_in_a_short_message_with_its_line() {
         ("'start m1 election_timeout=50ms'", "greater than the heartbeat"),
         ("'sleep 2d'", "at most a day"),
         ("{ do = 'crash m1', expect = 'ok' }", "only a request"),
+        ("{ until = 'm1 ready', expect = 'ok' }", "lets it time out"),
+        ("'copy m1'", "copy HOST to HOSTS"),
+        ("'copy m4 to m1'", "no host m4"),
+        ("'restore all with --token=2'", "unknown flag"),
+        ("'backup m1 with --auto-replace'", "takes no flags"),
+        ("'start m1 with --initial-cluster-token=a'", "is a number"),
+        ("'isolate m1', 'backup'", "only `stop`"),
+        ("'crash m1 for 1s', 'backup'", "end it with `start`"),
+        ("'watch a', 'backup'", "not supported beside an operator"),
+        ("{ do = 'backup', background = true }", "cannot run in the background"),
         ("{ until = 'nothing' }", "no step above"),
         ("{ do = 'get a', until = 'leader' }", "either `do` or `until`"),
         (&format!("'{}'", "txn then ".repeat(9)), "at most 8 deep"),
@@ -75,4 +85,46 @@ fn a_mistake_is_reported_in_a_short_message_with_its_line() {
 fn a_step_is_written_as_it_is_read() {
     let text = r#"{ after = "1500us", do = "get A", via = "m2", expect = "ok", within = "2s", background = true }"#;
     assert_eq!(parse(text).expect("valid").steps[1].to_string(), text);
+}
+
+#[test]
+fn only_a_restart_without_a_duration_is_waited_for() {
+    for (text, expected) in [("restart m1", true), ("restart m1 for 1s", false), ("restart m1\tfor\t1s", false)] {
+        let command = Command::parse(text, &Variables::new());
+        assert!(matches!(command, Ok(Command::Fault { is_awaited, .. }) if is_awaited == expected), "{text}");
+    }
+}
+
+#[test]
+fn an_operators_step_selects_the_server_level_but_a_wipe_alone_does_not() {
+    let has_operator = |steps: &str| parse(steps).expect(steps).has_operator_steps();
+    assert!(has_operator("'backup'") && has_operator("'stop m1', 'start m1 with --auto-replace'"));
+    assert!(!has_operator("'wipe m1'") && has_operator("'wipe m1']\nserver = {}\nlinks = ["));
+    assert!(parse("'backup']\nprogram = {}\nlinks = [").is_err_and(|error| error.contains("not supported with")));
+}
+
+#[test]
+fn a_released_sequence_is_read_as_steps() {
+    let text = "name = 'a'\nnodes = 3\nserver.operator.sequence = [
+        'copy m1', 'start m1 with list=m1', 'wait m1', 'image m1', 'start m1', 'kill m2 with token=2 existing',
+        'sleep 1500ms', 'copy m2', 'add m2', 'restore m2', 'wipe m1', 'expect m2']";
+    let scenario = Scenario::parse("", text).expect("valid");
+    let expected = [
+        r#"{ do = "wipe all" }"#,
+        r#"{ do = "start m1 with --initial-cluster=m1" }"#,
+        r#"{ until = "m1 ready", expect = "any", within = "15s" }"#,
+        r#"{ do = "image m1" }"#,
+        r#"{ do = "stop m1" }"#,
+        r#"{ do = "start m1" }"#,
+        r#"{ do = "kill m2" }"#,
+        r#"{ do = "sleep 1500ms" }"#,
+        r#"{ do = "copy m1 to m2" }"#,
+        r#"{ do = "member add m2", expect = "any" }"#,
+        r#"{ do = "restore m2 with --initial-cluster-token=2 --initial-cluster-state=existing", expect = "any" }"#,
+        r#"{ do = "stop m1" }"#,
+        r#"{ do = "wipe m1" }"#,
+        r#"{ until = "m2 ready" }"#,
+    ];
+    assert_eq!(Vec::from_iter(scenario.steps.iter().map(Step::to_string)), expected);
+    assert_eq!((scenario.first_step_problem(), scenario.steps[13].line), (None, Some(5)));
 }

@@ -32,15 +32,19 @@ fn check_fields(step: &Step, command: &Command, named: &Named<'_>) -> Result<(),
     require(step.at_us.is_none() || step.after_us.is_none(), "a step has either `at` or `after`")?;
     let has_result = match command {
         Command::Until(Condition::Step(name)) => match named.get(name.as_str()) {
-            Some(Some(Command::Fault(spec))) if spec.duration_ms.is_none() => {
+            Some(Some(Command::Fault { spec, .. })) if spec.duration_ms.is_none() => {
                 return Err(format!("`{name}` has no `for`, so it does not end by itself"));
             }
             Some(other) => other.as_ref().is_none_or(Command::is_request),
             None => return Err(format!("`{name}` is no condition, and no step above has that name")),
         },
+        Command::Until(_) if step.expect.as_ref().is_some_and(|text| text != "any") => {
+            return Err("a condition has no result; `expect = \"any\"` lets it time out".into());
+        }
+        Command::Until(_) | Command::Host(_) => true,
         _ => command.is_request(),
     };
-    let can_wait = command.is_request() || matches!(command, Command::Until(_) | Command::Fault(_));
+    let can_wait = command.is_request() || matches!(command, Command::Until(_) | Command::Fault { .. });
     let takes_via =
         command.is_request() && !matches!(command, Command::SendToAll(_) | Command::Health { of_all: true });
     require(step.expect.is_none() || has_result, "only a request has a result to `expect`")?;
@@ -48,7 +52,8 @@ fn check_fields(step: &Step, command: &Command, named: &Named<'_>) -> Result<(),
     require(!is_blank, "`expect` is empty; a missing key is `count 0`")?;
     require(step.via.is_none() || takes_via, "only a request to one member has a `via`")?;
     require(step.via.as_ref().is_none_or(|via| via.count == Count::One), "`via` is one member")?;
-    require(step.within_us.is_none() || can_wait, "this step does not wait, so it takes no `within`")?;
+    let can_repeat = can_wait || matches!(command, Command::Host(_));
+    require(step.within_us.is_none() || can_repeat, "this step does not wait, so it takes no `within`")?;
     require(!step.background || can_wait, "this step cannot run in the background")
 }
 
@@ -58,7 +63,7 @@ impl Scenario {
         if self.steps.len() > STEPS_MAX {
             return vec![(STEPS_MAX, format!("a scenario has at most {STEPS_MAX} steps"))];
         }
-        let machines = self.machines_max();
+        let machines = if self.operator().is_some() { self.nodes.min } else { self.machines_max() };
         let filled_bytes = self.filled_bytes();
         let mut problems = Vec::new();
         let mut named = Named::new();
@@ -84,6 +89,9 @@ impl Scenario {
                 format!("name `{name}` is taken, or is not made of letters, digits and hyphens"),
             )?;
         }
+        if let Some(host) = command.hosts().into_iter().find(|host| host.number() > machines) {
+            return Err(format!("there is no host {host}; `nodes` is their number"));
+        }
         let names = Vec::from_iter(self.racks.keys().map(String::as_str).chain(named.keys().copied()));
         for group in command.places().into_iter().chain(&step.via).flat_map(|place| place.of.iter().chain(&place.but)) {
             let word = match group {
@@ -99,10 +107,13 @@ impl Scenario {
 
     fn check_command(&self, command: &Command, named: &Named<'_>, filled_bytes: u64) -> Result<(), String> {
         match command {
-            Command::Fault(spec) if spec.kind == FaultKind::LeaderChange && spec.place.count != Count::One => {
+            _ if command.needs_operator() && self.operator().is_none() => {
+                Err("an operator's steps are not supported with `[program]`, `[releases]` or an overload".into())
+            }
+            Command::Fault { spec, .. } if spec.kind == FaultKind::LeaderChange && spec.place.count != Count::One => {
                 Err("fault `leader-change` takes one member".into())
             }
-            Command::Fault(spec) => self.check_level_of(spec).map_err(|(_, what)| what),
+            Command::Fault { spec, .. } => self.check_level_of(spec).map_err(|(_, what)| what),
             Command::Add { machine, .. } => {
                 let first = self.nodes.max.saturating_add(1);
                 let last = self.nodes.min.saturating_add(JOINS_MAX);
@@ -127,7 +138,7 @@ impl Scenario {
                 let is_keepalive = matches!(named.get(name.as_str()), Some(None | Some(Command::KeepAlive(_))));
                 require(is_keepalive, format!("no `lease keep-alive` above is named `{name}`"))
             }
-            Command::Start(_, own) => {
+            Command::Start(_, own, _) => {
                 let usual = self.knobs.clone().unwrap_or_default();
                 let heartbeat_interval_ms = own.heartbeat_interval_ms.or(usual.heartbeat_interval_ms);
                 let election_timeout_ms = own.election_timeout_ms.or(usual.election_timeout_ms);
@@ -152,7 +163,7 @@ impl Scenario {
     #[doc(hidden)]
     pub fn first_step_with(&self, is_wanted: impl Fn(FaultKind) -> bool) -> Option<(u64, FaultKind)> {
         self.commands().find_map(|(step, command)| match command {
-            Command::Fault(spec) if is_wanted(spec.kind) => Some((step.line.unwrap_or(1), spec.kind)),
+            Command::Fault { spec, .. } if is_wanted(spec.kind) => Some((step.line.unwrap_or(1), spec.kind)),
             _ => None,
         })
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use detcd_core::api::{Request, Response};
-use detcd_core::proto::etcdserverpb::{CompactionRequest, TxnRequest};
+use detcd_core::proto::etcdserverpb::{CompactionRequest, RequestOp, TxnRequest, request_op::Request as Op};
 use detcd_core::types::Revision;
 use detcd_core::{Note, Role};
 use detcd_sim::check::{has_effect, header_revision};
@@ -123,7 +123,7 @@ fn requests(lines: &[TraceLine], ids: &[u64], slow_ns: Nanos) -> Vec<Timed> {
                 let Some(action) = action else { continue };
                 let written = response.filter(|it| has_effect(it)).and_then(header_revision);
                 // A later step cannot use the name of one that has failed.
-                let may_fail = ["--lease", "--ignore-", "--rev"].iter().any(|flag| action.contains(flag));
+                let may_fail = depends_on_state(request);
                 let mut step = Step::doing(action);
                 step.via = via(machine);
                 step.background = ended_at - line.at > slow_ns && written.is_none();
@@ -167,6 +167,22 @@ fn repeatable(request: &Request, response: Option<&Response>) -> Request {
         }
         (Request::Compact(it), Some(_)) => Request::Compact(CompactionRequest { physical: true, ..*it }),
         _ => request.clone(),
+    }
+}
+
+/// Returns whether a request names a lease, a revision or a key that another run may lack.
+fn depends_on_state(request: &Request) -> bool {
+    let of_op = |op: &RequestOp| match op.request.clone() {
+        Some(Op::RequestPut(put)) => depends_on_state(&Request::Put(put)),
+        Some(Op::RequestRange(range)) => depends_on_state(&Request::Range(range)),
+        Some(Op::RequestTxn(txn)) => depends_on_state(&Request::Txn(txn)),
+        _ => false,
+    };
+    match request {
+        Request::Put(put) => put.lease != 0 || put.ignore_value || put.ignore_lease,
+        Request::Range(range) => range.revision != 0,
+        Request::Txn(txn) => txn.success.iter().chain(&txn.failure).any(of_op),
+        _ => false,
     }
 }
 

@@ -1,9 +1,5 @@
-//! `detcd-replay` with the server level.
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+//! `detcd-replay` with the server level. The code is in `detcd-serve`.
 
 fn main() -> std::process::ExitCode {
-    detcd_server_sim::LEVEL.install_with_source(env!("DETCD_SOURCE"));
-    detcd_replay::program::main()
+    detcd_build::programs::exec_server_level("detcd-server-replay")
 }

@@ -1,10 +1,5 @@
-//! `detcd-sim` with the server level.
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+//! `detcd-sim` with the server level. The code is in `detcd-serve`.
 
 fn main() -> std::process::ExitCode {
-    detcd_server_sim::LEVEL.install_with_source(env!("DETCD_SOURCE"));
-    detcd_scenarios::campaign::results::Commit::stamp(detcd_commit::commit!());
-    detcd_scenarios::cli::program::main()
+    detcd_build::programs::exec_server_level("detcd-server-sim")
 }

@@ -10,11 +10,9 @@
 // `readiness` forbids: 1 Readiness; 3 /health; 3 /readyz
 
 mod encounters;
-pub(crate) mod identity;
 mod leases;
 mod mistakes;
 mod names;
-pub(crate) mod promises;
 mod served;
 mod store;
 
@@ -28,6 +26,7 @@ use detcd_core::proto::mvccpb;
 use detcd_core::types::{NodeId, Term};
 use detcd_core::{NodeStatus, Note, Role, StoreView};
 use detcd_history::format::{Header, Line, What};
+use detcd_history::operator::Promises;
 use detcd_history::streaming::StreamingChecker;
 use detcd_sim::check::{Finding, Violation};
 use detcd_sim::facts::WARNING;
@@ -43,7 +42,6 @@ use detcd_sim::workload::PlannedOp;
 use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, describe, tag};
 
 use self::mistakes::Mistakes;
-use self::promises::Promises;
 use self::store::Store;
 use crate::event::Event;
 use crate::flags::founder_id;

@@ -1,5 +1,5 @@
 //! Translates between the messages of the workload and the API of `etcd-client`. The tests of real processes use
-//! it, too.
+//! it, too. Each request is destructured without `..`, so that a new field is a compile error here.
 
 use bytes::Bytes;
 use detcd_core::api::{Request, Response};
@@ -23,13 +23,13 @@ pub async fn send(client: &mut Client, request: Request) -> Result<Response, Err
             Response::DeleteRange(delete(&client.delete(it.key.clone(), delete_options(&it)).await?))
         }
         Request::Txn(it) => Response::Txn(txn(&client.txn(transaction(&it)).await?)),
-        Request::Compact(it) => {
-            let options = when(etcd::CompactionOptions::new(), it.physical, etcd::CompactionOptions::with_physical);
-            let done = client.compact(it.revision, Some(options)).await?;
+        Request::Compact(pb::CompactionRequest { revision, physical }) => {
+            let options = when(etcd::CompactionOptions::new(), physical, etcd::CompactionOptions::with_physical);
+            let done = client.compact(revision, Some(options)).await?;
             Response::Compact(pb::CompactionResponse { header: header(done.header()) })
         }
-        Request::HashKv(it) => {
-            let done = client.hash_kv(it.revision).await?;
+        Request::HashKv(pb::HashKvRequest { revision }) => {
+            let done = client.hash_kv(revision).await?;
             let (hash, compact_revision, hash_revision) = (done.hash(), done.compact_version(), done.hash_revision());
             Response::HashKv(pb::HashKvResponse {
                 header: header(done.header()),
@@ -38,10 +38,11 @@ pub async fn send(client: &mut Client, request: Request) -> Result<Response, Err
                 hash_revision,
             })
         }
-        Request::Alarm(it) => {
+        Request::Alarm(pb::AlarmRequest { action, member_id, alarm }) => {
             let mut options = etcd::AlarmOptions::new();
-            options.with_member(it.member_id);
-            let (action, kind) = (it.action.try_into().expect("an action"), it.alarm.try_into().expect("an alarm"));
+            options.with_member(member_id);
+            let action = action.try_into().expect("an action");
+            let kind = alarm.try_into().expect("an alarm");
             let done = client.alarm(action, kind, Some(options)).await?;
             let alarm =
                 |it: &etcd::AlarmMember| pb::AlarmMember { member_id: it.member_id(), alarm: it.alarm().into() };
@@ -54,25 +55,25 @@ pub async fn send(client: &mut Client, request: Request) -> Result<Response, Err
 
 async fn send_about_lease(client: &mut Client, request: Request) -> Result<Response, Error> {
     Ok(match request {
-        Request::LeaseGrant(it) => {
-            let done = client.lease_grant(it.ttl, Some(etcd::LeaseGrantOptions::new().with_id(it.id))).await?;
+        Request::LeaseGrant(pb::LeaseGrantRequest { ttl, id }) => {
+            let done = client.lease_grant(ttl, Some(etcd::LeaseGrantOptions::new().with_id(id))).await?;
             let (id, ttl, error) = (done.id(), done.ttl(), done.error().into());
             Response::LeaseGrant(pb::LeaseGrantResponse { header: header(done.header()), id, ttl, error })
         }
-        Request::LeaseRevoke(it) => Response::LeaseRevoke(pb::LeaseRevokeResponse {
-            header: header(client.lease_revoke(it.id).await?.header()),
-        }),
+        Request::LeaseRevoke(pb::LeaseRevokeRequest { id }) => {
+            Response::LeaseRevoke(pb::LeaseRevokeResponse { header: header(client.lease_revoke(id).await?.header()) })
+        }
         // The library hides the response to the first renewal of a stream, so this renews twice.
-        Request::LeaseKeepAlive(it) => {
-            let (mut keeper, mut responses) = client.lease_keep_alive(it.id).await?;
+        Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id }) => {
+            let (mut keeper, mut responses) = client.lease_keep_alive(id).await?;
             keeper.keep_alive().await?;
             let done = responses.message().await?.ok_or(Error::Internal("the stream has ended".into()))?;
             let (id, ttl) = (done.id(), done.ttl());
             Response::LeaseKeepAlive(pb::LeaseKeepAliveResponse { header: header(done.header()), id, ttl })
         }
-        Request::LeaseTimeToLive(it) => {
-            let options = when(etcd::LeaseTimeToLiveOptions::new(), it.keys, etcd::LeaseTimeToLiveOptions::with_keys);
-            let done = client.lease_time_to_live(it.id, Some(options)).await?;
+        Request::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id, keys }) => {
+            let options = when(etcd::LeaseTimeToLiveOptions::new(), keys, etcd::LeaseTimeToLiveOptions::with_keys);
+            let done = client.lease_time_to_live(id, Some(options)).await?;
             let (id, ttl, granted_ttl) = (done.id(), done.ttl(), done.granted_ttl());
             let keys = done.keys().iter().map(|key| Bytes::copy_from_slice(key)).collect();
             Response::LeaseTimeToLive(pb::LeaseTimeToLiveResponse {
@@ -83,7 +84,7 @@ async fn send_about_lease(client: &mut Client, request: Request) -> Result<Respo
                 keys,
             })
         }
-        Request::LeaseLeases(_) => {
+        Request::LeaseLeases(pb::LeaseLeasesRequest {}) => {
             let done = client.leases().await?;
             let leases = done.leases().iter().map(|lease| pb::LeaseStatus { id: lease.id() }).collect();
             Response::LeaseLeases(pb::LeaseLeasesResponse { header: header(done.header()), leases })
@@ -92,72 +93,93 @@ async fn send_about_lease(client: &mut Client, request: Request) -> Result<Respo
     })
 }
 
-pub(super) fn get_options(it: &pb::RangeRequest) -> etcd::GetOptions {
+pub(super) fn get_options(request: &pb::RangeRequest) -> etcd::GetOptions {
+    let pb::RangeRequest {
+        key: _,
+        ref range_end,
+        limit,
+        revision,
+        sort_order,
+        sort_target,
+        serializable,
+        keys_only,
+        count_only,
+        min_mod_revision,
+        max_mod_revision,
+        min_create_revision,
+        max_create_revision,
+    } = *request;
     let options = etcd::GetOptions::new()
-        .with_range(it.range_end.clone())
-        .with_limit(it.limit)
-        .with_revision(it.revision)
-        .with_min_mod_revision(it.min_mod_revision)
-        .with_max_mod_revision(it.max_mod_revision)
-        .with_min_create_revision(it.min_create_revision)
-        .with_max_create_revision(it.max_create_revision)
-        .with_sort(it.sort_target.try_into().expect("a target"), it.sort_order.try_into().expect("an order"));
-    let options = when(options, it.serializable, etcd::GetOptions::with_serializable);
-    when(
-        when(options, it.keys_only, etcd::GetOptions::with_keys_only),
-        it.count_only,
-        etcd::GetOptions::with_count_only,
-    )
+        .with_range(range_end.clone())
+        .with_limit(limit)
+        .with_revision(revision)
+        .with_min_mod_revision(min_mod_revision)
+        .with_max_mod_revision(max_mod_revision)
+        .with_min_create_revision(min_create_revision)
+        .with_max_create_revision(max_create_revision)
+        .with_sort(sort_target.try_into().expect("a target"), sort_order.try_into().expect("an order"));
+    let options = when(options, serializable, etcd::GetOptions::with_serializable);
+    when(when(options, keys_only, etcd::GetOptions::with_keys_only), count_only, etcd::GetOptions::with_count_only)
 }
 
-fn put_options(it: &pb::PutRequest) -> Option<etcd::PutOptions> {
-    let options = when(etcd::PutOptions::new().with_lease(it.lease), it.prev_kv, etcd::PutOptions::with_prev_key);
-    let options = when(options, it.ignore_value, etcd::PutOptions::with_ignore_value);
-    Some(when(options, it.ignore_lease, etcd::PutOptions::with_ignore_lease))
+fn put_options(request: &pb::PutRequest) -> Option<etcd::PutOptions> {
+    let pb::PutRequest { key: _, value: _, lease, prev_kv, ignore_value, ignore_lease } = *request;
+    let options = when(etcd::PutOptions::new().with_lease(lease), prev_kv, etcd::PutOptions::with_prev_key);
+    let options = when(options, ignore_value, etcd::PutOptions::with_ignore_value);
+    Some(when(options, ignore_lease, etcd::PutOptions::with_ignore_lease))
 }
 
-fn delete_options(it: &pb::DeleteRangeRequest) -> Option<etcd::DeleteOptions> {
-    Some(when(
-        etcd::DeleteOptions::new().with_range(it.range_end.clone()),
-        it.prev_kv,
-        etcd::DeleteOptions::with_prev_key,
-    ))
+fn delete_options(request: &pb::DeleteRangeRequest) -> Option<etcd::DeleteOptions> {
+    let pb::DeleteRangeRequest { key: _, ref range_end, prev_kv } = *request;
+    Some(when(etcd::DeleteOptions::new().with_range(range_end.clone()), prev_kv, etcd::DeleteOptions::with_prev_key))
 }
 
-/// Returns the options with which the library sends this request, except for `fragment`.
-pub fn watch_options(it: &pb::WatchCreateRequest) -> etcd::WatchOptions {
+/// Returns the options with which the library sends this request, except for `watch_id` and `fragment`.
+pub fn watch_options(request: &pb::WatchCreateRequest) -> etcd::WatchOptions {
+    let pb::WatchCreateRequest {
+        key: _,
+        ref range_end,
+        start_revision,
+        progress_notify,
+        ref filters,
+        prev_kv,
+        watch_id: _,
+        fragment: _,
+    } = *request;
     let filter =
         |filter: &i32| if *filter == 0 { etcd::WatchFilterType::NoPut } else { etcd::WatchFilterType::NoDelete };
     let options = etcd::WatchOptions::new()
-        .with_range(it.range_end.clone())
-        .with_start_revision(it.start_revision)
-        .with_filters(it.filters.iter().map(filter).collect::<Vec<_>>());
-    let options = when(options, it.progress_notify, etcd::WatchOptions::with_progress_notify);
-    when(options, it.prev_kv, etcd::WatchOptions::with_prev_key)
+        .with_range(range_end.clone())
+        .with_start_revision(start_revision)
+        .with_filters(filters.iter().map(filter).collect::<Vec<_>>());
+    let options = when(options, progress_notify, etcd::WatchOptions::with_progress_notify);
+    when(options, prev_kv, etcd::WatchOptions::with_prev_key)
 }
 
-fn transaction(it: &pb::TxnRequest) -> etcd::Txn {
-    let compare = |it: &pb::Compare| {
-        let (key, op) = (it.key.clone(), it.result.try_into().expect("a comparison"));
-        let compare = match it.target_union.clone().expect("the workload sets an operand") {
+fn transaction(pb::TxnRequest { compare: conditions, success, failure }: &pb::TxnRequest) -> etcd::Txn {
+    // The library derives the target from the operand.
+    let compare = |pb::Compare { result, target: _, key, range_end, target_union }: &pb::Compare| {
+        let key = key.clone();
+        let op = (*result).try_into().expect("a comparison");
+        let compare = match target_union.clone().expect("the workload sets an operand") {
             TargetUnion::Version(version) => etcd::Compare::version(key, op, version),
             TargetUnion::CreateRevision(revision) => etcd::Compare::create_revision(key, op, revision),
             TargetUnion::ModRevision(revision) => etcd::Compare::mod_revision(key, op, revision),
             TargetUnion::Value(value) => etcd::Compare::value(key, op, value),
             TargetUnion::Lease(lease) => etcd::Compare::lease(key, op, lease),
         };
-        compare.with_range(it.range_end.clone())
+        compare.with_range(range_end.clone())
     };
-    let op = |op: &pb::RequestOp| match op.request.as_ref().expect("the workload sets a request") {
+    let op = |pb::RequestOp { request }: &pb::RequestOp| match request.as_ref().expect("the workload sets a request") {
         Op::RequestRange(it) => etcd::TxnOp::get(it.key.clone(), Some(get_options(it))),
         Op::RequestPut(it) => etcd::TxnOp::put(it.key.clone(), it.value.clone(), put_options(it)),
         Op::RequestDeleteRange(it) => etcd::TxnOp::delete(it.key.clone(), delete_options(it)),
         Op::RequestTxn(it) => etcd::TxnOp::txn(transaction(it)),
     };
     etcd::Txn::new()
-        .when(it.compare.iter().map(compare).collect::<Vec<_>>())
-        .and_then(it.success.iter().map(op).collect::<Vec<_>>())
-        .or_else(it.failure.iter().map(op).collect::<Vec<_>>())
+        .when(conditions.iter().map(compare).collect::<Vec<_>>())
+        .and_then(success.iter().map(op).collect::<Vec<_>>())
+        .or_else(failure.iter().map(op).collect::<Vec<_>>())
 }
 
 pub(super) fn header(header: Option<&etcd::ResponseHeader>) -> Option<pb::ResponseHeader> {

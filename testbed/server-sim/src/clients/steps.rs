@@ -32,26 +32,28 @@ impl StepDialer for Members {
 pub(crate) async fn send(connection: &mut Connection, request: Request) -> Result<Response, Error> {
     let client = &mut connection.client;
     match request {
-        Request::MemberAdd(it) => {
-            let options = it.is_learner.then(|| MemberAddOptions::new().with_is_learner());
-            client.member_add(it.peer_ur_ls, options).await.map(|_| Response::MemberAdd(Default::default()))
+        Request::MemberAdd(pb::MemberAddRequest { peer_ur_ls, is_learner, id: _ }) => {
+            let options = is_learner.then(|| MemberAddOptions::new().with_is_learner());
+            client.member_add(peer_ur_ls, options).await.map(|_| Response::MemberAdd(Default::default()))
         }
-        Request::MemberRemove(it) => {
-            client.member_remove(it.id).await.map(|_| Response::MemberRemove(Default::default()))
+        Request::MemberRemove(pb::MemberRemoveRequest { id }) => {
+            client.member_remove(id).await.map(|_| Response::MemberRemove(Default::default()))
         }
-        Request::MemberUpdate(it) => {
-            client.member_update(it.id, it.peer_ur_ls).await.map(|_| Response::MemberUpdate(Default::default()))
+        Request::MemberUpdate(pb::MemberUpdateRequest { id, peer_ur_ls }) => {
+            client.member_update(id, peer_ur_ls).await.map(|_| Response::MemberUpdate(Default::default()))
         }
-        Request::MemberPromote(it) => {
-            client.member_promote(it.id).await.map(|_| Response::MemberPromote(Default::default()))
+        Request::MemberPromote(pb::MemberPromoteRequest { id }) => {
+            client.member_promote(id).await.map(|_| Response::MemberPromote(Default::default()))
         }
-        Request::MoveLeader(it) => {
-            client.move_leader(it.target_id).await.map(|_| Response::MoveLeader(Default::default()))
+        Request::MoveLeader(pb::MoveLeaderRequest { target_id }) => {
+            client.move_leader(target_id).await.map(|_| Response::MoveLeader(Default::default()))
         }
-        Request::Defragment(_) => client.defragment().await.map(|_| Response::Defragment(Default::default())),
-        Request::MemberList(it) => {
+        Request::Defragment(pb::DefragmentRequest {}) => {
+            client.defragment().await.map(|_| Response::Defragment(Default::default()))
+        }
+        Request::MemberList(pb::MemberListRequest { linearizable }) => {
             // The library only lists serializably.
-            if it.linearizable {
+            if linearizable {
                 client.get("health", None).await?;
             }
             let member = |it: &etcd_client::Member| pb::Member {
@@ -64,7 +66,7 @@ pub(crate) async fn send(connection: &mut Connection, request: Request) -> Resul
             let members = client.member_list().await?.members().iter().map(member).collect();
             Ok(Response::MemberList(pb::MemberListResponse { header: None, members }))
         }
-        Request::Status(_) => {
+        Request::Status(pb::StatusRequest {}) => {
             let status = client.status().await?;
             Ok(Response::Status(pb::StatusResponse {
                 header: messages::header(status.header()),

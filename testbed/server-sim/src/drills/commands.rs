@@ -10,11 +10,11 @@ use detcd_sim::prng::nth;
 
 use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::users::root;
-use crate::cluster::run_beside;
 use crate::falsify::awaited;
 use crate::flags;
 use crate::host::tcp::CLIENT_PORT;
 use crate::host::world::{SECOND, host_name, within};
+use crate::launch::run_beside;
 use crate::pki::{Defect, Subject};
 use crate::settings::{KeyKind, ORIGINAL};
 
@@ -72,7 +72,7 @@ impl Drill {
 
     /// Returns the member's own flags, followed by others that override them.
     fn flags_with(&self, others: &[&str]) -> Vec<String> {
-        [self.clients.cluster.command_line(self.machine), words(others)].concat()
+        [self.clients.cluster.planned_unit(self.machine).flags(&self.world, self.machine), words(others)].concat()
     }
 }
 

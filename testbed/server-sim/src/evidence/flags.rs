@@ -12,10 +12,10 @@ use super::observations::{exits, payload, starts, succeeds};
 use super::{Case, forbids, requires};
 use crate::clients::frames::SETTINGS;
 use crate::clients::peer_port::MEMBER_LIST;
-use crate::cluster::Exit;
 use crate::falsify::{Falsification, alter, preempt, withhold};
 use crate::flags;
 use crate::host::world::World;
+use crate::launch::Exit;
 
 /// The output or the error of a command, unless its machine has failed.
 type Output = Option<Result<String, String>>;

@@ -16,11 +16,9 @@ use detcd_sim::prng::{below, nth};
 use detcd_sim::{RunOptions, Scenario, Verdict};
 use tokio::runtime::Builder;
 
-pub use crate::check::promises::Promises;
 use crate::clients::{self, Clients};
 use crate::cluster::Cluster;
 use crate::event::Event;
-pub use crate::event::{Origin, Seen};
 use crate::falsify::Falsification;
 use crate::host::executor::spawn;
 use crate::host::world::{SECOND, World, sleep};

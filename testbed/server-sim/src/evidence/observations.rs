@@ -7,8 +7,8 @@ use hyper::body::Incoming;
 use prost::Message;
 
 use crate::clients::raw::{End, Received};
-use crate::cluster::Exit;
 use crate::falsify::{Falsification, alter};
+use crate::launch::Exit;
 
 /// The next message of a call, or its end.
 pub(super) type Next = Result<Received, End>;

@@ -160,8 +160,7 @@ impl Environment for Process {
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {
-        let draw = self.world.draw(Stream::Entropy);
-        (0..).zip(bytes).for_each(|(n, byte)| *byte = nth(draw, n) as u8);
+        detcd_sim::prng::fill_bytes(self.world.draw(Stream::Entropy), bytes);
     }
 
     fn memoize(&self, inputs: &[&[u8]], check: &dyn Fn() -> bool) -> bool {

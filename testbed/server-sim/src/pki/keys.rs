@@ -1,6 +1,8 @@
 //! The private keys of a run. Keys and signatures are deterministic, so certificates and tokens repeat from run to run.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use detcd_sim::key_file::key_bytes;
+use detcd_sim::prng::fill_bytes;
 use p256::ecdsa::signature::Signer as _;
 use rcgen::{KeyPair, PublicKeyData, SignatureAlgorithm, SigningKey};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -32,7 +34,7 @@ enum Signer {
 }
 
 impl Key {
-    /// Returns the key with this number, which must not be 0.
+    /// Returns the key with this number.
     pub fn new(kind: KeyKind, number: u8) -> Key {
         let ring = |der: Vec<u8>, algorithm| {
             let der = PrivatePkcs8KeyDer::from(der);
@@ -47,7 +49,7 @@ impl Key {
             }};
         }
         match kind {
-            KeyKind::Ed25519 => ring([&PKCS8_PREFIX[..], &[number; 32]].concat(), &rcgen::PKCS_ED25519),
+            KeyKind::Ed25519 => ring([&PKCS8_PREFIX[..], &key_bytes(number.into())].concat(), &rcgen::PKCS_ED25519),
             KeyKind::Rsa => ring(RSA.to_vec(), &rcgen::PKCS_RSA_SHA256),
             KeyKind::P256 => ecdsa!(p256, P256),
             KeyKind::P384 => ecdsa!(p384, P384),
@@ -90,7 +92,10 @@ pub(crate) fn p521_pem() -> String {
 }
 
 fn scalar((_, length): Curve, number: u8) -> Vec<u8> {
-    (0..length).map(|place| if place == 0 { 0 } else { number }).collect()
+    let mut scalar = vec![0; length.into()];
+    // The first byte keeps it below the order of the curve.
+    fill_bytes(number.into(), &mut scalar[1..]);
+    scalar
 }
 
 /// Encodes an `ECPrivateKey` (SEC 1, section C.4) without its public key.

@@ -7,15 +7,15 @@ use detcd_core::Listing;
 use detcd_core::backup::inspect;
 use detcd_core::encryption::Keyring;
 use detcd_core::wal::WAL_DIR;
+use detcd_history::operator::Seen;
 use detcd_sim::disk::Disk;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 
 use super::Operator;
-use crate::cluster::run_command;
-use crate::event::Seen;
 use crate::host::executor::spawn;
 use crate::host::world::{SECOND, sleep};
+use crate::launch::run_command;
 
 const SURVEY_INTERVAL: Nanos = 2 * SECOND;
 

@@ -1,14 +1,13 @@
-//! The procedures in which a process outside the cluster looks like one of its members. `check::identity` judges who
-//! serves and who exits.
+//! The procedures in which a process outside the cluster looks like one of its members. The checker `identity` judges
+//! who serves and who exits.
 
 use std::rc::Rc;
 
+use detcd_history::operator::{MEETING_TIME, Origin, Seen};
 use detcd_sim::machine::MachineId;
 
 use super::services::{ANY_EXIT, DIVERGED, MARKED, Unit};
 use super::{Kept, Operator};
-use crate::check::identity::MEETING_TIME;
-use crate::event::{Origin, Seen};
 use crate::host::world::{SECOND, sleep};
 
 /// The token of a cluster that reuses a host.

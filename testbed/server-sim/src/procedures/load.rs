@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_history::operator::{ClusterNumber, Seen};
 use detcd_sim::describe;
 use detcd_sim::history::{Nanos, Outcome};
 use detcd_sim::machine::MachineId;
@@ -14,7 +15,6 @@ use http::StatusCode;
 use super::services::Service;
 use super::{Kept, Operator};
 use crate::clients::{Connection, all_keys, probes};
-use crate::event::{ClusterNumber, Seen};
 use crate::host::executor::spawn;
 use crate::host::world::{SECOND, sleep};
 
@@ -41,7 +41,7 @@ impl Operator {
         let mut kept = None;
         for draw in (0..).map(|n| nth(draw, n)) {
             sleep(1 + below(nth(draw, 0), 2 * interval + 1)).await;
-            let running: Vec<MachineId> = self.services.borrow().keys().copied().collect();
+            let running = self.started();
             if (kept.is_none() || permille(nth(draw, 1), 250)) && !running.is_empty() {
                 kept = self.connect(running[below(nth(draw, 2), running.len() as u64) as usize]).await.ok();
             }
@@ -66,7 +66,8 @@ impl Operator {
     }
 
     pub(super) async fn connect(&self, machine: MachineId) -> Kept<Session> {
-        let service = self.services.borrow().get(&machine).cloned().ok_or(format!("{machine} is stopped"))?;
+        let service = self.clients.cluster.services.borrow().get(&machine).cloned();
+        let service = service.ok_or(format!("{machine} is stopped"))?;
         // If the service was stopped meanwhile, its successor may have accepted the connection.
         let connection = Box::pin(self.clients.connect(machine, 0)).await.filter(|_| !service.is_stopped.get());
         let cluster = service.unit.borrow().cluster;

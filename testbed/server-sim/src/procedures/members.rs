@@ -2,13 +2,13 @@
 
 use std::rc::Rc;
 
+use detcd_history::operator::Origin;
 use detcd_sim::disk::Disk;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Mistake;
 
 use super::services::{ANY_EXIT, BOOTSTRAPPED, FAILED_JOINS, REMOVED, Unit};
 use super::{Kept, Operator, Tended};
-use crate::event::Origin;
 use crate::flags::peer_url;
 use crate::host::world::SECOND;
 
@@ -16,7 +16,7 @@ impl Operator {
     /// Adds a member on a spare machine, if there is one. A mistyped URL costs no quorum.
     pub(super) async fn grow(self: &Rc<Self>) -> Kept {
         let Some(machine) = self.pick_spare() else { return Ok(()) };
-        if self.services.borrow().len() == 1 && self.makes(Mistake::ScaleWithNew) {
+        if self.started().len() == 1 && self.makes(Mistake::ScaleWithNew) {
             self.scale_with_new().await;
         }
         if self.makes(Mistake::MistypedUrl) {

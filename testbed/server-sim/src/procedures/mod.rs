@@ -3,7 +3,7 @@
 //!
 //! Each procedure's comment states its promise. Besides, all promise that each step completes within the time allowed
 //! for convergence, that no member exits without a cause, and that all members are ready and take writes in the end.
-//! An error of a procedure is a broken promise. `check::promises` judges the data.
+//! An error of a procedure is a broken promise. [`detcd_history::operator::Promises`] judges the data.
 
 mod calls;
 mod disks;
@@ -12,31 +12,34 @@ mod load;
 mod members;
 mod recovery;
 mod rollback;
-mod sequence;
 mod services;
 mod starts;
 mod stateful_set;
+mod steps;
 mod upgrade;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use detcd_history::operator::{ClusterNumber, Origin, Seen};
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth, permille};
 use detcd_sim::scenario::{Mistake, OperatorSpec, Procedure};
 use detcd_sim::sorted::{SortedMap, SortedSet};
+use detcd_sim::steps::Interpreter;
 
-use self::services::{Service, Unit};
+use self::services::OLD_VERSION;
 use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::ending;
-use crate::event::{ClusterNumber, Event, Origin, Seen};
+use crate::event::Event;
 use crate::flags::peer_url;
 use crate::host::world::{SECOND, World, sleep};
 use crate::nemesis::Nemesis;
+use crate::service::{Owner, Unit};
 use crate::settings::ORIGINAL;
 
 /// Larger clusters cost time, and add no cases.
@@ -49,7 +52,6 @@ struct Operator {
     world: Arc<World>,
     clients: Rc<Clients>,
     spec: OperatorSpec,
-    services: RefCell<SortedMap<MachineId, Rc<Service>>>,
     /// The cluster that the operator tends. The world has its members.
     cluster: Cell<Tended>,
     /// The number of clusters so far.
@@ -73,16 +75,24 @@ struct Tended {
     lone_founder: Option<MachineId>,
 }
 
-/// Starts a cluster and its clients, and performs procedures until the fault phase has ended.
+/// Starts a cluster and its clients, and takes the steps, or else performs procedures until the fault phase has ended.
 pub(crate) async fn run(world: &Arc<World>, spec: OperatorSpec) {
     let clients = Clients::new(&Cluster::new(world));
     let nemesis = Nemesis::start(&clients);
     let cluster = Cell::new(Tended { number: 0, token: ORIGINAL, is_old: false, lone_founder: None });
-    let (services, clusters, ids, removed, draws, calls) = Default::default();
-    let world = Arc::clone(world);
-    let operator = Rc::new(Operator { world, clients, spec, services, cluster, clusters, ids, removed, draws, calls });
-    if !operator.spec.sequence.is_empty() {
-        sequence::run(&operator).await;
+    let operator = Rc::new(Operator {
+        world: Arc::clone(world),
+        clients,
+        spec,
+        cluster,
+        clusters: Cell::default(),
+        ids: RefCell::default(),
+        removed: RefCell::default(),
+        draws: Cell::default(),
+        calls: Cell::default(),
+    });
+    if let Some(interpreter) = Interpreter::of(&world.plan) {
+        steps::run(&operator, interpreter).await;
     } else if let Err(detail) = operator.work().await {
         operator.world.fail(ViolationKind::Liveness, "procedures", detail);
     }
@@ -171,7 +181,10 @@ impl Operator {
 
     /// Returns the unit of a member of the tended cluster, whose `--initial-cluster` has the `listed` machines.
     fn unit(&self, listed: &[MachineId]) -> Unit {
-        Unit::new(self.cluster.get(), listed)
+        let Tended { number, token, is_old, .. } = self.cluster.get();
+        let unit =
+            Unit { cluster: number, restart_after: SECOND, ..Unit::new(Owner::Operator("procedures"), token, listed) };
+        if is_old { Unit { version: OLD_VERSION, ..unit } } else { unit }
     }
 
     /// Waits until all members are ready and take writes, and are exactly the voters that the cluster lists. From then

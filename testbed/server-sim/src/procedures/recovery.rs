@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use detcd_history::operator::Origin;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Mistake;
@@ -12,12 +13,10 @@ use detcd_sim::sorted::SortedMap;
 use super::services::{ANY_EXIT, DIVERGED, OUTDATED_JOINS, Unit};
 use super::{Kept, Operator, Tended};
 use crate::clients::streams;
-use crate::cluster::{Exit, run_process};
-use crate::disaster::{BACKUP, RESTORED};
-use crate::event::Origin;
-use crate::flags::{self, peer_url};
+use crate::flags::peer_url;
 use crate::host::world::{SECOND, sleep};
-use crate::settings::ORIGINAL;
+use crate::launch::Exit;
+use crate::settings::{ORIGINAL, RESTORED};
 
 /// How long former members run beside the new cluster, before and after they remove its members.
 const REUNION_TIME: Nanos = 8 * SECOND;
@@ -87,27 +86,21 @@ impl Operator {
 
     /// Runs `detcd restore` until it has succeeded. It refuses to overwrite what it has restored.
     async fn restore_on(&self, machine: MachineId, file: &[u8], bump: u64) -> Kept {
-        let world = &self.world;
-        let mut arguments = vec!["restore".into(), format!("/{BACKUP}")];
-        arguments.extend([format!("--bump-revision={bump}"), format!("--mark-compacted={}", bump > 0)]);
-        arguments.extend(flags::identity(world, machine, self.cluster.get().token, &world.members()));
+        let unit = self.unit(&self.world.members());
+        let restore = async || self.clients.cluster.restore(machine, &unit, file, bump).await;
         let is_refused = |exit: &Exit| matches!(exit, Exit::Failure(error) if error.contains("is not empty"));
         let mut was_interrupted = false;
-        world.lock().machines[machine].volume.provision(BACKUP, file);
         self.maybe_interrupt(machine);
         loop {
-            match run_process(world, machine, arguments.clone()).await {
+            match restore().await {
                 Exit::Success => break,
                 Exit::Killed => was_interrupted = true,
-                exit if is_refused(&exit) && std::mem::take(&mut was_interrupted) => {
-                    self.wipe(machine);
-                    world.lock().machines[machine].volume.provision(BACKUP, file);
-                }
+                exit if is_refused(&exit) && std::mem::take(&mut was_interrupted) => drop(self.wipe(machine)),
                 exit => return Err(format!("`detcd restore` fails on {machine}: {exit:?}")),
             }
         }
         if self.makes(Mistake::RepeatedStep) {
-            let exit = run_process(world, machine, arguments).await;
+            let exit = restore().await;
             if exit != Exit::Killed && !is_refused(&exit) {
                 return Err(format!("a second `detcd restore` on {machine} is not refused: {exit:?}"));
             }

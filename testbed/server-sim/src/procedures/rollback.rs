@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use detcd_core::Role;
 use detcd_core::types::Term;
+use detcd_history::operator::Seen;
 use detcd_sim::disk::Disk;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
@@ -11,7 +12,6 @@ use detcd_sim::prng::below;
 
 use super::services::{CLONED, DIVERGED, MARKED, ROLLED_BACK, Unit};
 use super::{Kept, Operator};
-use crate::event::Seen;
 use crate::host::world::{SECOND, sleep};
 
 /// How long members that can communicate may be ready with different data.
@@ -123,7 +123,7 @@ impl Operator {
                 });
                 marked.push(machine);
             }
-            service.forget_exits();
+            service.exits.take();
             self.edit(machine, |unit| unit.replaces_itself = false);
         }
         let ids: Vec<u64> = marked.iter().map(|machine| self.dismiss(*machine)).collect();

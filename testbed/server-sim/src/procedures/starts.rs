@@ -4,13 +4,13 @@ use std::rc::Rc;
 
 use detcd_core::StoreView;
 use detcd_core::types::NodeId;
+use detcd_history::operator::{Origin, Seen};
 use detcd_sim::check::ServerExcuse;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Mistake;
 
 use super::services::{ANY_EXIT, BOOTSTRAPPED, FAILED_JOINS, Unit};
 use super::{Kept, Operator};
-use crate::event::{Origin, Seen};
 use crate::flags::peer_url;
 use crate::host::tcp::{MOVED_PEER_PORT, PEER_PORT};
 use crate::host::world::{SECOND, sleep};

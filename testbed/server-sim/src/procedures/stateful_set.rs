@@ -3,13 +3,13 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use detcd_history::operator::Origin;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::below;
 
 use super::services::{BOOTSTRAPPED, REMOVED, Unit};
 use super::{Kept, MEMBERS_MAX, Operator, Tended};
-use crate::event::Origin;
 use crate::host::kubernetes::Api;
 use crate::host::tcp::PEER_PORT;
 use crate::host::world::{SECOND, sleep};
@@ -65,7 +65,7 @@ impl Operator {
         let founders: Vec<MachineId> = MachineId::first(3).collect();
         let unit = Unit { is_pod: true, adds_itself: true, exits: POD_EXITS, ..self.unit(&founders).replacing() };
         let mut missing = self.world.members();
-        missing.retain(|machine| !self.services.borrow().contains_key(machine));
+        missing.retain(|machine| !self.started().contains(machine));
         let late = missing.first().copied().filter(|_| self.chance(600));
         self.start_in_any_order(missing.iter().filter(|it| Some(**it) != late).map(|it| (*it, unit.clone())).collect())
             .await;

@@ -37,8 +37,8 @@ pub type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 /// Runs async code on `etcd-client` against a simulated, faulty cluster, once for each seed. Use it in a plain
 /// `#[test]`, outside of any tokio runtime:
 ///
-/// ```text
-/// Test::new("greeting").seeds(0..100).run(async |sim| {
+/// ```standalone_crate,no_run
+/// detcd_server_sim::Test::new("greeting").seeds(0..100).run(async |sim| {
 ///     let mut client = sim.client().await;
 ///     while client.put("hello", "world", None).await.is_err() {}
 ///     Ok(())

@@ -1,9 +1,9 @@
 //! Runs the operator of `[server.operator]` on a few seeds.
 
-use detcd_server_sim::evidence::{Origin, Promises, Seen};
+use detcd_history::operator::{Origin, Promises, Seen};
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Span;
-use detcd_sim::{RunOptions, Scenario, Verdict};
+use detcd_sim::{RunOptions, RunReport, Scenario, Verdict};
 
 fn scenario(rest: &str) -> Result<Scenario, String> {
     let text = format!(
@@ -144,4 +144,31 @@ fn two_clusters_may_take_writes_for_ten_seconds_after_a_member_has_returned() {
     };
     assert!(passes_until(30));
     assert!(!passes_until(31));
+}
+
+fn run_steps(steps: &str) -> RunReport {
+    let scenario = Scenario::parse("", &format!("name = 'a'\nnodes = 3\nsteps = [{steps}]\nserver.tls_permille = 0"));
+    detcd_server_sim::run(&scenario.expect("it is valid"), 0, &RunOptions::default(), None)
+}
+
+#[test]
+fn the_procedures_that_are_scenario_files_pass() {
+    for name in ["replace-member", "restore-backup", "force-new-cluster"] {
+        let scenario = detcd_scenarios::catalogue::one_of_any_level(name).expect("it is built in").scenario;
+        let report = detcd_server_sim::run(&scenario, 0, &RunOptions::default(), None);
+        assert_eq!((report.verdict, report.impact.steps.len()), (Verdict::Ok, scenario.steps.len()), "{name}");
+    }
+}
+
+#[test]
+fn an_operators_steps_have_results_and_can_fail_the_run() {
+    let report = run_steps(
+        "'put a 1', 'roll-back m1', 'image all', 'put a 2', 'restart leader', 'crash all', \
+         { until = 'm1 ready', within = '1s', expect = 'any' }, 'roll-back all', 'start all', \
+         { until = 'get a', expect = 'a=2', within = '10s' }",
+    );
+    let results = Vec::from_iter(report.impact.steps.iter().map(|step| step.result.as_str()));
+    assert_eq!([results[1], results[6]], ["there is no image", "after 1s, m1 takes no write"]);
+    let Verdict::Broken(violation) = report.verdict else { panic!("the images have the later write") };
+    assert!(violation.checker == "steps" && violation.detail.contains("got \"count 1, a=1\""), "{violation:?}");
 }

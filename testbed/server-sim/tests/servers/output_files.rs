@@ -30,7 +30,7 @@ fn output_flags(help: &str) -> Vec<&str> {
 #[test]
 fn no_command_begins_its_work_if_an_output_would_replace_a_foreign_file() {
     let names = ["detcd-sim", "detcd-replay", "detcd-real", "detcd-load", "zoo"];
-    let programs = detcd_programs::directory(&names).expect("they build");
+    let programs = detcd_build::programs::directory(&names).expect("they build");
     let directory = tempfile::tempdir().expect("a directory");
     let foreign = "<?xml version=\"1.0\"?>\n<project/>\n";
     std::fs::write(directory.path().join("pom.xml"), foreign).expect("it is written");

@@ -50,6 +50,19 @@ fn a_sequence_restores_its_backup() {
 }
 
 #[test]
+fn an_operators_steps_run_beside_requests() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
+    let scenario =
+        "nodes = 1\nsteps = ['put a 1', 'wipe leader', 'start m1', { until = 'get a', expect = 'a=1', within = '3s' }]";
+    let directory = tempdir().expect("a directory");
+    let result = result(&mut real(directory.path(), &launch::detcd(), scenario), 2);
+    assert_eq!(result["servers"][0]["steps"][1]["machines"], json!(["m1"]), "{result}");
+    assert!(result["servers"][0]["detail"].as_str().is_some_and(|it| it.contains("line 5: `until get a`")), "{result}");
+}
+
+#[test]
 fn links_and_partitions_apply_to_both_peer_protocols() {
     if etcd::lacks_linux("`detcd-sim real`") {
         return;

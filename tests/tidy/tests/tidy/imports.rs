@@ -7,22 +7,16 @@ use crate::expect_none;
 use crate::source::{CRATES, Source, tree};
 
 /// For each crate, the crates of the workspace that it may use.
-const CRATES_MAY_USE: [(&str, &[&str]); 21] = [
+const CRATES_MAY_USE: [(&str, &[&str]); 19] = [
     ("core", &[]),
     ("sim", &["detcd-core"]),
     ("sim/history", &["detcd-core", "detcd-sim"]),
-    (
-        "scenarios",
-        &["detcd-commit", "detcd-core", "detcd-history", "detcd-programs", "detcd-sim", "detcd-source-digest"],
-    ),
-    ("scenarios/commit", &[]),
-    ("scenarios/programs", &[]),
+    ("scenarios", &["detcd-build", "detcd-commit", "detcd-core", "detcd-history", "detcd-sim"]),
     ("scenarios/run", &["detcd-commit", "detcd-scenarios"]),
-    ("shim/recording", &["detcd-core", "detcd-source-digest"]),
+    ("shim/recording", &["detcd-core", "detcd-build"]),
     ("replay", &["detcd-core", "detcd-history", "detcd-recording", "detcd-sim", "detcd-scenarios"]),
-    ("shim", &["detcd-core", "detcd-recording", "detcd-rpc", "detcd-services", "detcd-wire"]),
-    ("shim/rpc", &["detcd-core", "detcd-services"]),
-    ("shim/rpc/services", &[]),
+    ("shim", &["detcd-core", "detcd-recording", "detcd-rpc", "detcd-build", "detcd-wire"]),
+    ("shim/rpc", &["detcd-core", "detcd-build"]),
     (
         "testbed/server-sim",
         &[
@@ -33,11 +27,11 @@ const CRATES_MAY_USE: [(&str, &[&str]); 21] = [
             "detcd-replay",
             "detcd-scenarios",
             "detcd-sim",
-            "detcd-source-digest",
+            "detcd-build",
         ],
     ),
     ("shim/wire", &[]),
-    ("testbed/harness", &["detcd-core", "detcd-programs"]),
+    ("testbed/harness", &["detcd-core", "detcd-build"]),
     ("testbed/real", &["detcd-core", "detcd-harness", "detcd-history", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
     ("testbed/load", &["detcd-core", "detcd-harness", "detcd-rpc"]),
     (
@@ -55,17 +49,17 @@ const CRATES_MAY_USE: [(&str, &[&str]); 21] = [
     ),
     ("tests/tidy", &["detcd-core", "detcd-sim"]),
     ("examples", &[]),
-    ("core/source-digest", &[]),
+    ("testbed/build", &[]),
+    ("testbed/commit", &[]),
 ];
 
 /// Further dev-dependencies that a crate may have. One on the crate itself enables a feature for its tests.
-const TESTS_MAY_USE: [(&str, &str); 6] = [
+const TESTS_MAY_USE: [(&str, &str); 5] = [
     ("core", "detcd-core"),
     ("examples", "detcd-core"),
     ("examples", "detcd-server-sim"),
     ("shim", "detcd"),
     ("shim", "detcd-harness"),
-    ("testbed/server-sim", "detcd-programs"),
 ];
 
 /// Libraries for I/O, time or entropy, on which the pure crates must not depend.
@@ -119,7 +113,8 @@ const SERVER_SIM_FLOORS: &[&[&str]] = &[
     &["event", "falsify", "operations", "settings"],
     &["host"],
     &["pki"],
-    &["flags"],
+    &["flags", "launch"],
+    &["service"],
     &["check", "cluster"],
     &["clients"],
     &["ending", "nemesis"],

@@ -6,6 +6,7 @@
 mod advice;
 mod builds;
 mod contract;
+mod dependencies;
 mod imports;
 mod links;
 mod marks;

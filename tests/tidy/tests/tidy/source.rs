@@ -4,19 +4,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The folders of the workspace's crates.
-pub const CRATES: [&str; 21] = [
+pub const CRATES: [&str; 19] = [
     "core",
     "sim",
     "sim/history",
     "scenarios",
-    "scenarios/commit",
-    "scenarios/programs",
     "scenarios/run",
     "shim/recording",
     "replay",
     "shim",
     "shim/rpc",
-    "shim/rpc/services",
     "testbed/server-sim",
     "shim/wire",
     "testbed/harness",
@@ -25,7 +22,8 @@ pub const CRATES: [&str; 21] = [
     "tests",
     "tests/tidy",
     "examples",
-    "core/source-digest",
+    "testbed/build",
+    "testbed/commit",
 ];
 
 /// One file of the tree.

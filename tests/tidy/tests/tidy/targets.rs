@@ -4,7 +4,16 @@
 use crate::expect_none;
 use crate::source::{Source, tree};
 
-/// Code blocks in rustdoc that would be doctests, which no crate runs.
+/// The files with the example of each Rust API. Only their crates run doctests.
+const EXAMPLES: [&str; 5] = [
+    "core/src/lib.rs",
+    "shim/src/lib.rs",
+    "sim/history/src/lib.rs",
+    "sim/src/lib.rs",
+    "testbed/server-sim/src/testing/mod.rs",
+];
+
+/// Code blocks in rustdoc that are doctests.
 fn doctests(tree: &[Source]) -> Vec<String> {
     let mut offences = Vec::new();
     for source in tree.iter().filter(|source| source.is_rust()) {
@@ -39,7 +48,14 @@ fn tests_that_never_run(tree: &[Source]) -> Vec<String> {
 #[test]
 fn every_test_is_in_a_target_that_runs() {
     let tree = tree();
-    expect_none("doctests: make them unit tests, or mark the block as text", &doctests(&tree));
+    let doctests = doctests(&tree);
+    let mut files = Vec::from_iter(doctests.iter().filter_map(|place| place.split(':').next()));
+    files.sort_unstable();
+    assert_eq!(files, EXAMPLES, "make other doctests unit tests, or mark the block as text");
+    for (folder, _) in EXAMPLES.iter().filter_map(|path| path.split_once("/src/")) {
+        let manifest = tree.iter().find(|source| source.path == format!("{folder}/Cargo.toml")).expect("a manifest");
+        assert!(!manifest.text.contains("doctest = false"), "{folder}");
+    }
     expect_none("tests in a target with test = false", &tests_that_never_run(&tree));
 }
 

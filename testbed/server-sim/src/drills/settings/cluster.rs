@@ -1,6 +1,5 @@
 //! The members that a drill starts for itself, in a [scratch world](crate::host::scratch).
 
-use std::cell::RefCell;
 use std::fmt::Debug;
 use std::rc::Rc;
 use std::sync::{Arc, MutexGuard};
@@ -13,14 +12,13 @@ use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::nth;
-use detcd_sim::sorted::SortedMap;
 use etcd_client::Client;
 use prost::Message;
 use tokio::sync::oneshot;
 
 use crate::clients::Clients;
 use crate::clients::raw::{End, Protocol, Received, Session};
-use crate::cluster::{Cluster, Exit, run_process};
+use crate::cluster::Cluster;
 use crate::drills::{Drill, DrillResult, or_retry};
 use crate::falsify::observed;
 use crate::flags::peer_url;
@@ -30,6 +28,8 @@ use crate::host::scratch::{Probes, Scratch};
 use crate::host::socket;
 use crate::host::tcp::{CLIENT_PORT, PEER_PORT};
 use crate::host::world::{SECOND, World, host_name, within};
+use crate::launch::Exit;
+use crate::service::{Owner, Unit};
 use crate::settings::ORIGINAL;
 
 /// How long a member may take for anything that a drill waits for.
@@ -41,10 +41,6 @@ const DRILL_TIME_MAX: Nanos = 200 * SECOND;
 pub(super) struct Members {
     pub world: Arc<World>,
     pub clients: Rc<Clients>,
-    /// The latest process of each machine: `None` while it runs, and then its exit.
-    exits: RefCell<SortedMap<MachineId, Rc<RefCell<Option<Exit>>>>>,
-    /// The arguments of that process.
-    command_lines: RefCell<SortedMap<MachineId, String>>,
     _network: oneshot::Sender<()>,
 }
 
@@ -86,13 +82,7 @@ impl Members {
                 own.fail(ViolationKind::Liveness, super::CHECKER, "a drill does not end");
             }
         });
-        Members {
-            clients: Clients::new(&Cluster::new(&world)),
-            world,
-            exits: RefCell::default(),
-            command_lines: RefCell::default(),
-            _network,
-        }
+        Members { clients: Clients::new(&Cluster::new(&world)), world, _network }
     }
 
     pub fn probes(&self) -> MutexGuard<'_, Probes> {
@@ -143,11 +133,8 @@ impl Members {
     /// Replaces the process on `machine` by one with these arguments.
     pub fn spawn_with(&self, machine: MachineId, arguments: Vec<String>) {
         self.kill(machine);
-        let world = Arc::clone(&self.world);
-        let exit = Rc::new(RefCell::new(None));
-        self.command_lines.borrow_mut().insert(machine, arguments.join(" "));
-        self.exits.borrow_mut().insert(machine, Rc::clone(&exit));
-        spawn(async move { drop(exit.replace(Some(run_process(&world, machine, arguments).await))) });
+        self.clients.cluster.disable(machine);
+        self.clients.cluster.start_service(machine, Unit { owner: Owner::Drill(arguments), ..Unit::default() });
     }
 
     /// Replaces the process on `machine` by a member with these `others` flags.
@@ -157,7 +144,7 @@ impl Members {
 
     /// Returns how the latest process on `machine` has ended, if it has.
     pub fn exit(&self, machine: MachineId) -> Option<Exit> {
-        self.exits.borrow()[&machine].borrow().clone()
+        self.clients.cluster.service(machine).exits.borrow().last().cloned()
     }
 
     /// Waits until the member on `machine` is ready, or has exited. Returns its exit in that case.
@@ -165,7 +152,8 @@ impl Members {
         let exit = || self.exit(machine);
         let is_decided = || exit().is_some() || self.world.lock().machines[machine].is_ready;
         self.wait(&format!("{machine} neither gets ready nor exits"), is_decided).await?;
-        Ok(observed(&self.command_lines.borrow()[&machine], exit()))
+        let arguments = self.clients.cluster.service(machine).unit.borrow().install(&self.world, machine);
+        Ok(observed(&arguments.join(" "), exit()))
     }
 
     pub async fn ready(&self, machine: MachineId) -> DrillResult {

@@ -3,11 +3,11 @@
 use detcd_sim::machine::MachineId;
 
 use super::cluster::{Members, check_equal, machines, words};
-use crate::cluster::{Exit, run_process};
 use crate::drills::{Drill, DrillResult, or_retry};
 use crate::flags::peer_url;
 use crate::host::tcp::CLIENT_PORT;
 use crate::host::world::host_name;
+use crate::launch::{Exit, run_process};
 use crate::settings::ORIGINAL;
 
 impl Members {

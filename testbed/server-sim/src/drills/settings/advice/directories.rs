@@ -3,11 +3,11 @@
 use detcd_sim::disk::Failing;
 
 use super::operator::{FORCE_ADVICE, Operator, in_data_dir};
-use crate::cluster::Exit;
 use crate::drills::settings::cluster::{check_equal, machines};
 use crate::drills::{Drill, DrillResult};
 use crate::flags::peer_url;
 use crate::host::world::{SECOND, sleep};
+use crate::launch::Exit;
 use crate::settings::ORIGINAL;
 
 /// Follows the advice of `Rule::Bootstrapped`, `JoinError::Bootstrapped`.

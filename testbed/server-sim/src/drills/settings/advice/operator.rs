@@ -6,12 +6,12 @@ use detcd_core::Role;
 use detcd_sim::disk::Disk;
 use detcd_sim::machine::MachineId;
 
-use crate::cluster::{Exit, run_beside};
 use crate::drills::settings::cluster::{Members, check_equal, machines, words};
 use crate::drills::{Drill, DrillError, DrillResult, or_retry};
 use crate::flags::peer_url;
 use crate::host::tcp::METRICS_PORT;
 use crate::host::world::{MS, SECOND, sleep};
+use crate::launch::{Exit, run_beside};
 use crate::settings::ORIGINAL;
 
 /// The key whose value each remedy must keep.

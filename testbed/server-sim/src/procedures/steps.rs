@@ -1,69 +1,72 @@
-//! Performs `server.operator.sequence` on the simulated hosts. [`detcd_history::sequence`] judges the data.
+//! Takes an operator's steps on the simulated hosts. [`detcd_history::operator`] judges the data.
 
-use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use detcd_core::api::{Request, Response};
-use detcd_history::sequence::{self, Advisers, HostFlags, Hosts};
+use detcd_core::NodeConfig;
+use detcd_core::api::Request;
+use detcd_history::client::StepCalls;
+use detcd_history::operator::{self, Advisers, HostFlags, Hosts, Origin};
 use detcd_sim::check::Violation;
 use detcd_sim::disk::Disk;
-use detcd_sim::history::{Nanos, Outcome};
+use detcd_sim::history::Nanos;
+use detcd_sim::impact::StepResult;
 use detcd_sim::machine::MachineId;
-use detcd_sim::scenario::sequence::HostStep;
-use detcd_sim::sorted::SortedMap;
+use detcd_sim::steps::{Act, Call, Interpreter, Operation, Reply};
 
 use super::Operator;
 use super::services::{ANY_EXIT, Unit};
-use crate::clients::{Connection, steps, streams};
-use crate::cluster::{Exit, run_process};
-use crate::disaster::BACKUP;
-use crate::event::Origin;
+use crate::clients::{Members, streams};
+use crate::event::Event;
 use crate::flags::peer_url;
 use crate::host::executor::spawn;
 use crate::host::process::{Death, Process};
-use crate::host::world::{World, sleep, within};
+use crate::host::world::{World, sleep};
+use crate::launch::Exit;
 
 struct Simulated {
     operator: Rc<Operator>,
-    idle_connections: RefCell<SortedMap<MachineId, Connection>>,
-    /// Whether the sequence has ended. Later writes are not among the operations of the run.
-    has_ended: Cell<bool>,
+    calls: StepCalls<Members>,
 }
 
 fn fail(world: &World, Violation { kind, checker, finding, .. }: Violation) {
     world.fail(kind, checker, finding);
 }
 
-pub(super) async fn run(operator: &Rc<Operator>) {
+pub(super) async fn run(operator: &Rc<Operator>, steps: Interpreter) {
     let world = &operator.world;
     operator.found(Origin::Flags);
-    let hosts =
-        Simulated { operator: Rc::clone(operator), idle_connections: RefCell::default(), has_ended: false.into() };
-    let performer = Rc::new(sequence::Operator::new(hosts, world.plan.founders));
+    let calls = StepCalls::new(Members(Rc::clone(&operator.clients)), world.plan.workload.timeout_ns);
+    let hosts = Simulated { operator: Rc::clone(operator), calls };
+    let performer = Rc::new(operator::Operator::new(hosts, world.plan.founders));
     for host in MachineId::first(world.plan.founders) {
         let performer = Rc::clone(&performer);
         spawn(async move { fail(&performer.hosts.operator.world, performer.write(host).await) });
     }
-    if let Err(violation) = Box::pin(perform(&performer)).await {
+    if let Err(violation) = Box::pin(perform(&performer, steps)).await {
         fail(world, violation);
     }
     performer.take_excuses().into_iter().for_each(|excuse| world.excuse(excuse));
 }
 
-async fn perform(performer: &sequence::Operator<Simulated>) -> Result<(), Violation> {
+async fn perform(performer: &operator::Operator<Simulated>, steps: Interpreter) -> Result<(), Violation> {
     let operator = &performer.hosts.operator;
-    let summary = Box::pin(performer.perform(&operator.spec.sequence)).await?;
+    let summary = Box::pin(performer.perform(steps)).await?;
     operator.world.mark(match summary.missing {
         Some(0) => "sequence: all writes are served",
         Some(_) => "sequence: a disk has writes that are not served",
         None => "sequence: nobody serves",
     });
-    performer.hosts.has_ended.set(true);
+    // Later writes are not among the operations of the run.
+    performer.hosts.calls.are_recorded.set(false);
     operator.note("follows the members' advice".into());
     Box::pin(performer.follow_advice(summary)).await
 }
 
 impl Simulated {
+    fn has_steps_left(&self) -> bool {
+        self.calls.are_recorded.get()
+    }
+
     fn unit(&self, flags: &HostFlags) -> Unit {
         let HostFlags { joins, forces, replaces_itself, token, .. } = *flags;
         let plain = self.operator.unit(&flags.listed);
@@ -82,30 +85,46 @@ impl Hosts for Simulated {
         sleep(time).await;
     }
 
-    fn begin(&self, step: &HostStep) {
-        self.operator.note(format!("does `{step}`"));
-        if let HostStep::On(act, ..) = step
-            && !self.has_ended.get()
-        {
-            self.operator.world.mark(act.mark());
+    fn begin(&self, operation: &Operation) {
+        self.operator.note(format!("does `{operation}`"));
+        if self.has_steps_left() {
+            self.operator.world.mark(operation.act.mark());
         }
     }
 
+    fn report(&self, result: StepResult) {
+        self.operator.world.emit(Event::StepEnded(result));
+    }
+
+    fn configure(&self, host: MachineId, config: &NodeConfig) {
+        self.operator.world.amendments().nodes[host].clone_from(config);
+    }
+
     fn start(&self, host: MachineId, flags: &HostFlags) {
-        self.idle_connections.borrow_mut().remove(&host);
-        if !self.has_ended.get() {
+        self.calls.disconnect(host);
+        if self.has_steps_left() {
             self.operator.world.lock().machines[host].advice.clear();
         }
         self.operator.start(host, self.unit(flags));
     }
 
-    async fn stop(&self, host: MachineId, is_graceful: bool) {
-        if is_graceful {
-            self.operator.stop(host).await;
-        } else {
-            Process::kill(&self.operator.world, host, Death::Exit, "was killed");
-            self.operator.disable(host);
+    async fn stop(&self, host: MachineId, how: Act) {
+        match how {
+            Act::Stop => _ = self.operator.stop(host).await,
+            Act::Kill => {
+                Process::kill(&self.operator.world, host, Death::Exit, "was killed");
+                self.operator.disable(host);
+            }
+            _ => _ = self.operator.power_off(host),
         }
+    }
+
+    fn is_running(&self, host: MachineId) -> bool {
+        self.operator.world.lock().machines[host].process.is_some()
+    }
+
+    fn leader(&self) -> Option<MachineId> {
+        self.operator.world.leader()
     }
 
     fn has_exited(&self, host: MachineId) -> bool {
@@ -125,11 +144,9 @@ impl Hosts for Simulated {
     }
 
     async fn restore(&self, host: MachineId, flags: &HostFlags) -> Result<(), String> {
-        let Operator { world, clients, .. } = &*self.operator;
+        let clients = &self.operator.clients;
         let file = clients.last_backup.borrow().clone().expect("a backup was saved");
-        world.lock().machines[host].volume.provision(BACKUP, &file);
-        let command = vec!["restore".into(), format!("/{BACKUP}")];
-        match run_process(world, host, [command, self.unit(flags).identity(world, host)].concat()).await {
+        match clients.cluster.restore(host, &self.unit(flags), &file, 0).await {
             Exit::Success => Ok(()),
             exit => Err(format!("{exit:?}")),
         }
@@ -139,30 +156,14 @@ impl Hosts for Simulated {
         peer_url(&self.operator.world, host)
     }
 
-    async fn call(&self, host: MachineId, request: Request) -> Option<Response> {
-        let clients = &self.operator.clients;
-        let idle = self.idle_connections.borrow_mut().remove(&host);
-        let mut connection = match idle {
-            Some(connection) => connection,
-            None => self.operator.connect(host).await.ok()?.connection,
-        };
-        let response = if matches!(request, Request::Txn(_)) && !self.has_ended.get() {
-            let outcome = Box::pin(clients.call(&mut connection, clients.new_op(), request)).await;
-            let Outcome::Ok(response) = outcome else { return None };
-            response
-        } else {
-            within(clients.world().plan.workload.timeout_ns, Box::pin(steps::send(&mut connection, request)))
-                .await?
-                .ok()?
-        };
-        self.idle_connections.borrow_mut().insert(host, connection);
-        Some(response)
+    async fn call(&self, machine: MachineId, request: Request) -> Reply {
+        Box::pin(self.calls.call(Call { step: 0, machine, request, is_probe: false })).await
     }
 }
 
 impl Advisers for Simulated {
     fn advice(&self, host: MachineId) -> Vec<String> {
-        let mut advice = self.operator.service(host).exits();
+        let mut advice = self.operator.service(host).own_exits();
         advice.dedup();
         advice.extend(self.operator.world.lock().machines[host].advice.clone());
         advice

@@ -1,10 +1,15 @@
 use super::*;
+use crate::operator::MEETING_TIME;
 
 const M1: MachineId = MachineId::at(0);
 const M2: MachineId = MachineId::at(1);
 
 fn write(ledger: &mut Ledger, host: MachineId, keys: &[u64]) -> Option<&'static str> {
-    ledger.served(host, 5, keys.iter().copied().collect(), |_| false).err().map(|(checker, _)| checker)
+    write_at(ledger, host, 5, keys)
+}
+
+fn write_at(ledger: &mut Ledger, host: MachineId, at: Nanos, keys: &[u64]) -> Option<&'static str> {
+    ledger.served(host, at, at - 1, keys.iter().copied().collect(), |_| false).err().map(|it| it.checker)
 }
 
 fn running() -> Ledger {
@@ -19,7 +24,7 @@ fn running() -> Ledger {
 
 fn reinstall(ledger: &mut Ledger, host: MachineId) {
     ledger.stopping(host);
-    ledger.replace_disk(host, None);
+    ledger.replace_disk(host, Origin::Unknown);
     ledger.started(host, 6, false);
 }
 
@@ -70,7 +75,7 @@ fn a_killed_sole_founder_is_guarded_once_its_peers_dial_again() {
         ledger.configure(M1, &[Setting::List(Vec::new())]);
         ledger.stopping(M1);
         ledger.stopped(M1, 0, false);
-        ledger.replace_disk(M1, None);
+        ledger.replace_disk(M1, Origin::Unknown);
         ledger.started(M1, start, false);
         assert_eq!(write(&mut ledger, M1, &[2]), expected);
     }
@@ -117,7 +122,7 @@ fn images_of_removed_members_must_serve_unless_a_later_member_runs() {
     assert_eq!(write(&mut ledger, M1, &[1, 2]), None);
     for host in MachineId::first(3).skip(1) {
         ledger.removed(host);
-        ledger.replace_disk(host, Some([1].into()));
+        ledger.replace_disk(host, ledger.copy_of(host, 5));
         assert_eq!(write(&mut ledger, host, &[1, 3]), None);
         ledger.listed(host, 1, 5, MachineId::first(3).collect());
     }
@@ -140,9 +145,9 @@ fn somebody_must_serve_with_a_quorum_or_when_all_are_empty() {
 fn a_sole_founder_must_stop_once_it_has_run_beside_its_former_cluster() {
     for (beside, expected) in [(MEETING_TIME, None), (MEETING_TIME + 1, Some("split-brain"))] {
         let mut ledger = with_second_founder();
-        let mut write_at = |host, at, keys: &[u64]| ledger.served(host, at, keys.iter().copied().collect(), |_| false);
-        assert!(write_at(M2, 10, &[1, 3]).is_ok() && write_at(M2, 10 + beside, &[1, 3, 4]).is_ok());
-        assert_eq!(write_at(M1, 10 + beside, &[2, 5]).err().map(|(checker, _)| checker), expected);
+        assert_eq!(write_at(&mut ledger, M2, 10, &[1, 3]), None);
+        assert_eq!(write_at(&mut ledger, M2, 10 + beside, &[1, 3, 4]), None);
+        assert_eq!(write_at(&mut ledger, M1, 10 + beside, &[2, 5]), expected);
     }
 }
 
@@ -150,15 +155,15 @@ fn a_sole_founder_must_stop_once_it_has_run_beside_its_former_cluster() {
 fn each_history_is_represented_by_its_fullest_disk() {
     let mut ledger = running();
     assert_eq!(write(&mut ledger, M2, &[1, 2]), None);
-    assert_eq!((ledger.histories(), ledger.excuses.len()), (vec![M2], 0));
+    assert_eq!((ledger.histories(), ledger.promises.excuses.len()), (vec![M2], 0));
     assert_eq!(write(&mut ledger, M1, &[1, 3, 4]), None);
-    assert_eq!((ledger.histories(), &ledger.excuses[..]), (vec![M1, M2], &[ServerExcuse::OtherHistory][..]));
+    assert_eq!((ledger.histories(), &ledger.promises.excuses[..]), (vec![M1, M2], &[ServerExcuse::OtherHistory][..]));
 }
 
 #[test]
 fn a_wiped_member_of_a_former_cluster_may_join_a_restored_one() {
     let mut ledger = running();
-    ledger.replace_disk(M1, Some([1].into()));
+    ledger.replace_disk(M1, ledger.copy_of(M1, 5));
     ledger.restored(M1);
     assert_eq!(write(&mut ledger, M1, &[1, 2]), None);
     ledger.listed(M1, 1, 5, MachineId::first(3).collect());

@@ -1,4 +1,4 @@
-//! The end of a sequence: the operator follows the advice that the members print, until all hosts are one cluster.
+//! After its steps, the operator follows the advice that the members print, until all hosts are one cluster.
 //!
 //! If the disks have several histories, the operator keeps any one of them. The cluster must then serve every write
 //! that a disk of that history has shown.
@@ -10,7 +10,7 @@ use detcd_core::proto::etcdserverpb::MemberUpdateRequest;
 use detcd_sim::check::{ServerExcuse, Source, Violation};
 use detcd_sim::finding;
 use detcd_sim::machine::MachineId;
-use detcd_sim::scenario::sequence::{Act, HostStep, Setting};
+use detcd_sim::steps::{Act, Operation, Setting};
 
 use super::{Hosts, Operator, Summary, WAIT_MAX};
 
@@ -21,16 +21,14 @@ const REPLACE: &[&str] = &["add it again", "add it to that cluster", "add this o
 const MISPLACED: &str = "that this member's volume is mounted";
 
 /// Hosts whose members are detcd's.
-#[doc(hidden)]
 #[expect(async_fn_in_trait, reason = "all tasks run on one thread")]
 pub trait Advisers: Hosts {
-    /// Returns the errors and the advice that a service's members have printed since the sequence last started it.
+    /// Returns the errors and the advice that a service's members have printed since a step last started it.
     fn advice(&self, host: MachineId) -> Vec<String>;
     /// Returns the host whose directory `detcd verify` names among those of these stopped ones, or its error.
     async fn verify(&self, hosts: &[MachineId]) -> Result<MachineId, String>;
 }
 
-#[doc(hidden)]
 impl<H: Advisers> Operator<H> {
     /// Follows the advice after [`Operator::perform`] has returned `summary`.
     ///
@@ -39,9 +37,12 @@ impl<H: Advisers> Operator<H> {
     pub async fn follow_advice(&self, mut summary: Summary) -> Result<(), Violation> {
         let all = Vec::from_iter(MachineId::first(self.count));
         let is_stopped = |host: &&MachineId| self.ledger.borrow().start_of(**host).is_none();
-        let starts = Vec::from_iter(all.iter().filter(is_stopped).map(|host| step(Act::Start, *host)));
-        if !starts.is_empty() {
-            summary = self.perform(&starts).await?;
+        let stopped = Vec::from_iter(all.iter().filter(is_stopped));
+        for host in &stopped {
+            self.take(Act::Start, **host).await?;
+        }
+        if !stopped.is_empty() {
+            summary = self.settle().await?;
         }
         let histories = self.ledger.borrow_mut().histories();
         // The number of writes so far is as good as a random draw.
@@ -59,15 +60,17 @@ impl<H: Advisers> Operator<H> {
             idle.into_iter().try_for_each(|host| self.need_advice(&[*host], &[REPLACE, FORCE].concat()))?;
         }
         for host in all.iter().filter(|host| !members.contains(host)) {
-            self.take(&step(Act::Wipe, *host)).await?;
+            self.stop(*host, Act::Stop).await;
+            self.take(Act::Wipe, *host).await?;
         }
         // A member that believes itself removed serves nobody, but the quorum may have needed its vote.
         if !self.wait_for(members[0], WAIT_MAX).await {
             self.need_advice(&members, FORCE)?;
-            self.ledger.borrow_mut().excuses.push(ServerExcuse::ForcedAfterReplacement);
+            self.ledger.borrow_mut().excuse(ServerExcuse::ForcedAfterReplacement);
             members = vec![self.force(members[0]).await?];
             for host in all.iter().filter(|host| **host != members[0]) {
-                self.take(&step(Act::Wipe, *host)).await?;
+                self.stop(*host, Act::Stop).await;
+                self.take(Act::Wipe, *host).await?;
             }
         }
         self.add_others(members).await?;
@@ -86,7 +89,7 @@ impl<H: Advisers> Operator<H> {
     /// Forces a new cluster from the newest directory of the history of `kept`, and returns its host.
     async fn force(&self, kept: MachineId) -> Result<MachineId, Violation> {
         for host in MachineId::first(self.count) {
-            self.take(&step(Act::Stop, host)).await?;
+            self.take(Act::Stop, host).await?;
         }
         let mut given = vec![kept];
         let refused = |why| self.broken(finding!("`detcd verify` refuses the data of {kept}: {why}").about(kept));
@@ -100,13 +103,13 @@ impl<H: Advisers> Operator<H> {
                     given.pop();
                     let mut ledger = self.ledger.borrow_mut();
                     if why.contains("different histories") && ledger.are_related(kept, host) {
-                        ledger.excuses.push(ServerExcuse::VerifyRefuses);
+                        ledger.excuse(ServerExcuse::VerifyRefuses);
                     }
                 }
             }
         }
-        self.take(&step(Act::Force, newest)).await?;
-        self.take(&step(Act::Expect, newest)).await?;
+        self.take(Act::Force, newest).await?;
+        self.expect(newest).await?;
         if self.misplaced_id(newest).await.is_some() {
             self.need_advice(&[newest], &["member update"])?;
         }
@@ -125,21 +128,21 @@ impl<H: Advisers> Operator<H> {
     async fn add_others(&self, mut members: Vec<MachineId>) -> Result<(), Violation> {
         if let Some(id) = self.misplaced_id(members[0]).await {
             let update = MemberUpdateRequest { id, peer_ur_ls: vec![self.hosts.peer_url(members[0])] };
-            self.hosts.call(members[0], Request::MemberUpdate(update)).await;
+            drop(self.hosts.call(members[0], Request::MemberUpdate(update)).await);
         }
         let others = Vec::from_iter(MachineId::first(self.count).filter(|host| !members.contains(host)));
         for host in &others {
-            self.take(&step(Act::Remove, *host)).await?;
+            self.take(Act::Remove, *host).await?;
         }
         for host in others {
-            self.take(&step(Act::Add, host)).await?;
+            self.take(Act::Add, host).await?;
             let settings = vec![Setting::List(members.clone()), Setting::Joins(true)];
-            self.take(&HostStep::On(Act::Start, host, settings)).await?;
-            self.take(&step(Act::Expect, host)).await?;
+            self.operate(&Operation { settings, ..Operation::new(Act::Start, host) }).await.map(drop)?;
+            self.expect(host).await?;
             members.push(host);
         }
         for host in members {
-            self.take(&step(Act::Expect, host)).await?;
+            self.expect(host).await?;
         }
         Ok(())
     }
@@ -154,12 +157,8 @@ impl<H: Advisers> Operator<H> {
         Err(finding.by(host).safety("promised-data", self.hosts.now()))
     }
 
-    /// Returns the excuses that the sequence has used since the last call, once for each use.
+    /// Returns the excuses that the run has used since the last call, once for each use.
     pub fn take_excuses(&self) -> Vec<ServerExcuse> {
-        std::mem::take(&mut self.ledger.borrow_mut().excuses)
+        std::mem::take(&mut self.ledger.borrow_mut().promises.excuses)
     }
-}
-
-fn step(act: Act, host: MachineId) -> HostStep {
-    HostStep::On(act, host, Vec::new())
 }

@@ -1,24 +1,27 @@
-//! Judges a sequence by what the operator did and the writer saw.
+//! Follows the hosts through an operator's steps, by what the operator did and the writer saw.
 //!
-//! - `promised-data`: a disk never takes a write without the keys that it has shown before. An image and a backup
-//!   carry their keys with them.
+//! It reports each disk to [`Promises`] as a cluster of its own. An image and a backup carry their keys with them. A
+//! sole founder is a rival of its former cluster. Two rules need to know more about the hosts:
+//!
 //! - `split-brain`: empty members found no cluster beside a running member with data that their flags list. Nor does a
 //!   sole one, beside a cluster that lists it and takes writes, unless that may still be connected to its killed host,
 //!   or has another cluster ID and may have lost its leader since.
-//!   A sole founder that was not held back takes no write once it has run beside its former cluster for a while.
 //! - `procedures`: somebody serves in the end, if a quorum has kept its disks, or if all members were emptied and
 //!   agree on a new cluster. A sole founder is no such quorum once the cluster that it belongs to has served beside it.
 //!   Nor does an old copy of a removed member count, beside a member that may know of the removal.
 
 use std::collections::BTreeSet;
 
-use detcd_sim::check::{Finding, ServerExcuse, Source};
+use detcd_sim::check::{ServerExcuse, Source, Violation};
 use detcd_sim::finding;
 use detcd_sim::history::{MS, Nanos};
 use detcd_sim::machine::{MachineId, PerMachine};
-use detcd_sim::scenario::sequence::Setting;
+use detcd_sim::steps::Setting;
 
-/// The flags of a host that a sequence can change.
+use super::promises::Promises;
+use super::seen::{ClusterNumber, Origin, Seen};
+
+/// The flags of a host that a step can change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostFlags {
     /// `--initial-cluster`, in order.
@@ -33,7 +36,7 @@ pub struct HostFlags {
     pub forces: bool,
 }
 
-/// What the members serve after a sequence.
+/// What the members serve after the steps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// The hosts that take writes.
@@ -45,14 +48,13 @@ pub struct Summary {
 /// Peers dial a host again within this time after its connections have vanished.
 const REDIAL_WITHIN: Nanos = 7_000 * MS;
 
-/// Two clusters that can meet have done so after this time.
-pub(super) const MEETING_TIME: Nanos = 10_000 * MS;
-
 /// One start of a host's service.
 type Start = (MachineId, u64);
 
 #[derive(Default)]
 struct Disk {
+    /// Its number among the clusters of [`Promises`].
+    number: ClusterNumber,
     /// The keys in its last response.
     keys: BTreeSet<u64>,
     /// The cluster ID in that response.
@@ -71,9 +73,6 @@ struct Disk {
     predates_restore: bool,
     /// If the operator has wiped a member's disk on this host, the last key that it showed.
     last_key_before: Option<u64>,
-    /// When the first and the last write were sent that the cluster with that key took beside this sole founder, since
-    /// the last start or stop of any service.
-    rival_writes: Option<(Nanos, Nanos)>,
 }
 
 #[derive(Default)]
@@ -100,14 +99,28 @@ pub(super) struct Ledger {
     seen: BTreeSet<u64>,
     first_seen: Vec<(Nanos, u64)>,
     members_changed_at: Nanos,
-    pub excuses: Vec<ServerExcuse>,
+    pub promises: Promises,
 }
 
 impl Ledger {
     pub fn new(count: usize) -> Ledger {
         let flags = HostFlags { listed: MachineId::first(count).collect(), token: 1, ..HostFlags::default() };
-        let hosts = PerMachine::new(count, |_| Host { flags: flags.clone(), ..Host::default() });
-        Ledger { hosts, seen: BTreeSet::new(), first_seen: Vec::new(), members_changed_at: 0, excuses: Vec::new() }
+        let mut promises = Promises::default();
+        let host = |_| {
+            let disk = Disk { number: promises.found(Origin::Unknown), ..Disk::default() };
+            Host { flags: flags.clone(), disk, ..Host::default() }
+        };
+        let hosts = MachineId::first(count).map(host).collect();
+        Ledger { hosts, seen: BTreeSet::new(), first_seen: Vec::new(), members_changed_at: 0, promises }
+    }
+
+    pub fn excuse(&mut self, excuse: ServerExcuse) {
+        self.promises.excuses.push(excuse);
+    }
+
+    /// Returns the origin of a copy of a host's disk that is taken `now`.
+    pub fn copy_of(&self, host: MachineId, now: Nanos) -> Origin {
+        Origin::Recovery { from: self.hosts[host].disk.number, before: now + 1 }
     }
 
     pub fn flags(&self, host: MachineId) -> HostFlags {
@@ -146,7 +159,7 @@ impl Ledger {
     /// Returns whether the service was started.
     pub fn stopping(&mut self, host: MachineId) -> bool {
         self.hosts[host].served_at = None;
-        self.hosts.iter_mut().for_each(|it| it.disk.rival_writes = None);
+        self.promises.forget_rivals();
         std::mem::take(&mut self.hosts[host].is_started)
     }
 
@@ -182,20 +195,28 @@ impl Ledger {
         own.is_started = true;
     }
 
-    /// Gives a host an empty disk, or one with these keys.
-    pub fn replace_disk(&mut self, host: MachineId, keys: Option<BTreeSet<u64>>) {
-        let may_be_removed = self.hosts[host].was_removed;
-        let with =
-            |keys| Disk { keys, may_have_data: true, may_be_removed, guards: Some(Vec::new()), ..Disk::default() };
+    /// Gives a host an empty disk, or a copy.
+    pub fn replace_disk(&mut self, host: MachineId, origin: Origin) {
+        let number = self.promises.found(origin);
+        let is_copy = origin != Origin::Unknown;
         // Older or restored data may never have known the wiped disks.
-        if keys.is_some() {
+        if is_copy {
             self.hosts.iter_mut().for_each(|it| it.disk.last_key_before = None);
         }
         let own = &mut self.hosts[host];
         let last_key = if own.disk.members.len() > 1 { own.disk.keys.last().copied() } else { None };
-        let last_key_before = last_key.or(own.disk.last_key_before);
         own.has_lost_data |= own.disk.may_have_data && !own.disk.predates_restore;
-        own.disk = keys.map_or(Disk { last_key_before, ..Disk::default() }, with);
+        own.disk = match is_copy {
+            true => Disk {
+                number,
+                keys: self.promises.keys(number),
+                may_have_data: true,
+                may_be_removed: own.was_removed,
+                guards: Some(Vec::new()),
+                ..Disk::default()
+            },
+            false => Disk { number, last_key_before: last_key.or(own.disk.last_key_before), ..Disk::default() },
+        };
     }
 
     /// Notes that a host's disk has come from a backup. The restored cluster takes each empty member for a late one.
@@ -212,6 +233,7 @@ impl Ledger {
 
     pub fn members_changed(&mut self, now: Nanos) {
         self.members_changed_at = now;
+        self.promises.forget_rivals();
         for host in self.hosts.iter_mut() {
             host.disk.members.clear();
             host.disk.last_key_before = None;
@@ -231,19 +253,21 @@ impl Ledger {
         self.hosts[host].disk.cluster = cluster;
     }
 
-    /// Judges the keys with which a write was acknowledged. An error has the checker.
+    /// Judges the keys with which a write was acknowledged. `sent_at` is when it was sent.
     pub fn served(
         &mut self,
         host: MachineId,
         sent_at: Nanos,
+        now: Nanos,
         keys: BTreeSet<u64>,
         has_exited: impl Fn(MachineId) -> bool,
-    ) -> Result<(), (&'static str, Finding)> {
-        let lost = self.hosts[host].disk.keys.difference(&keys).count();
+    ) -> Result<(), Violation> {
+        let cluster = self.hosts[host].disk.number;
+        let new_keys = &keys - &self.hosts[host].disk.keys;
         let is_first = self.seen.is_disjoint(&keys);
         let founder_guard = if is_first { self.guard_of_all_founders(host, has_exited) } else { None };
         if is_first && founder_guard.is_none() && self.hosts.iter().any(|it| it.disk.members.len() > 1) {
-            self.excuses.push(ServerExcuse::UnguardedFounder);
+            self.excuse(ServerExcuse::UnguardedFounder);
         }
         // A member may have a write without having answered one. An emptied one is refused, and stays empty.
         for other in self.hosts.iter_mut() {
@@ -257,30 +281,24 @@ impl Ledger {
             if *is_started && disk.members == [member] && disk.keys.is_disjoint(&keys) {
                 disk.is_displaced = true;
                 if disk.last_key_before.is_some_and(|key| keys.contains(&key)) {
-                    disk.rival_writes.get_or_insert((sent_at, sent_at)).1 = sent_at;
+                    self.promises.add_rival(disk.number, cluster, sent_at);
                 }
             }
         }
         let own = &mut self.hosts[host];
-        own.disk.keys = keys;
+        own.disk.keys.clone_from(&keys);
         own.disk.predates_restore = false;
         own.disk.may_have_data = true;
         own.served_at = Some(sent_at);
-        if lost > 0 {
-            let lacks = format!("it lacks {lost} keys that its disk has had");
-            return Err(("promised-data", finding!("takes a write").but(Source::History, lacks).by(host)));
-        }
-        if let Some((first, last)) = own.disk.rival_writes {
-            let beside = last.min(sent_at).saturating_sub(first);
-            if beside > MEETING_TIME {
-                let fact = format!("the cluster that it belongs to has taken writes beside it for {} ms", beside / MS);
-                return Err(("split-brain", finding!("takes a write alone").although(Source::History, fact).by(host)));
-            }
-            self.excuses.push(ServerExcuse::SecondFounder);
-        }
+        let read = Seen::Read { cluster, machine: host, keys, asked_at: sent_at, claim: "takes a write" };
+        self.promises.observe(now, read)?;
+        // A restored etcd begins with a low term.
+        let wrote = |key| Seen::Wrote { cluster, machine: host, key, sent_at, term: 0 };
+        new_keys.into_iter().try_for_each(|key| self.promises.observe(now, wrote(key)))?;
         founder_guard.map_or(Ok(()), |guard| {
             let fact = format!("{guard} has been running with data since before its start");
-            Err(("split-brain", finding!("takes a write in an empty cluster").although(Source::History, fact).by(host)))
+            let finding = finding!("takes a write in an empty cluster").although(Source::History, fact);
+            Err(finding.by(host).safety("split-brain", now))
         })
     }
 
@@ -341,10 +359,10 @@ impl Ledger {
             }
         }
         if histories.len() > 1 {
-            self.excuses.push(ServerExcuse::OtherHistory);
+            self.excuse(ServerExcuse::OtherHistory);
         }
         if !self.seen.iter().all(|key| self.hosts.iter().any(|host| host.disk.keys.contains(key))) {
-            self.excuses.push(ServerExcuse::NoDiskLeft);
+            self.excuse(ServerExcuse::NoDiskLeft);
         }
         histories
     }

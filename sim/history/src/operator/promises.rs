@@ -1,11 +1,12 @@
 //! The checkers of runs with an operator. Such runs reuse member IDs and revisions in several clusters, so these judge
-//! only what clients saw, and what the operator did.
+//! only what clients saw, and what the operator did. A procedure knows to which cluster each member belongs. Steps do
+//! not, so the [ledger](super::ledger) reports each disk as a cluster of its own, and says which of them are rivals.
 //!
 //! - `promised-data`: a member that is ready, or serves a linearizable read, has all keys that were promised. Only an
 //!   undetected rollback excuses the loss of a write, and only until a quorum of the disks has that write. Once the
 //!   members have met again, they agree on what was lost. A forced or restored cluster has no lower term than clients
 //!   have seen of its source. A member that has exited because its data must not vote is not heard again.
-//! - `split-brain`: two clusters do not both take writes [`SPLIT_TIME_MAX`] after they met, unless the operator forced
+//! - `split-brain`: two clusters do not both take writes [`MEETING_TIME`] after they met, unless the operator forced
 //!   or restored one, or founded one beside the other on purpose. No link is ever cut, so they have met once the
 //!   younger one serves and the operator has started the members of the older one.
 //! - `identity`: see [`super::identity`].
@@ -21,23 +22,22 @@ use std::ops::RangeInclusive;
 
 use detcd_sim::check::{Finding, ServerExcuse, Source, Violation};
 use detcd_sim::finding;
-use detcd_sim::history::Nanos;
+use detcd_sim::history::{MS, Nanos};
 use detcd_sim::machine::MachineId;
 
 use super::identity::{Identity, Twins};
-use crate::event::{ClusterNumber, Origin, Seen};
-use crate::host::world::{MS, SECOND};
+use super::seen::{ClusterNumber, MEETING_TIME, Origin, Seen};
 
-const SPLIT_TIME_MAX: Nanos = 10 * SECOND;
+const SECOND: Nanos = 1_000 * MS;
 /// How many liveness probes in a row may fail, because a member may stop between two requests.
 const FAILED_PROBES_MAX: u32 = 2;
 
+/// The state of these checkers.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct Promises {
     clusters: Vec<Cluster>,
     /// When a fault last stopped a member, or a stopped one returned. Clusters need time to meet after that.
-    pub disturbed_at: Nanos,
+    disturbed_at: Nanos,
     failed_probes: BTreeMap<MachineId, u32>,
     identity: Identity,
     /// The machines whose last process has exited because its data must not vote.
@@ -56,6 +56,8 @@ struct Write {
 #[derive(Default)]
 struct Cluster {
     origin: Origin,
+    /// The older clusters beside which it must not take writes, each with the earliest time at which they have met.
+    rivals: BTreeMap<ClusterNumber, Nanos>,
     /// The cluster of which it has reused a host.
     beside: Option<ClusterNumber>,
     /// The promised keys, in the order of their acknowledgements.
@@ -76,7 +78,6 @@ struct Cluster {
     last_write: Option<(Nanos, MachineId)>,
 }
 
-#[doc(hidden)]
 impl Promises {
     /// Notes that a fault has stopped or released a member.
     pub fn note_fault(&mut self, now: Nanos) {
@@ -97,18 +98,47 @@ impl Promises {
         Err(finding.by(machine).safety("promised-data", now))
     }
 
+    /// Adds a cluster, and returns its number.
+    pub(super) fn found(&mut self, origin: Origin) -> ClusterNumber {
+        let mut cluster = Cluster { origin, ..Cluster::default() };
+        match origin {
+            Origin::Flags => {
+                let older = self.clusters.iter().enumerate().filter(|(_, older)| older.origin == Origin::Flags);
+                cluster.rivals = older.map(|(number, _)| (number, 0)).collect();
+            }
+            Origin::Unknown => {}
+            Origin::Recovery { from, before } => {
+                cluster.keys = self.clusters[from].promised(before).collect();
+                cluster.source_term = self.clusters[from].term;
+            }
+        }
+        self.failed_probes.clear();
+        self.clusters.push(cluster);
+        self.clusters.len() - 1
+    }
+
+    /// Returns the keys that a cluster has promised.
+    pub(super) fn keys(&self, cluster: ClusterNumber) -> BTreeSet<u64> {
+        self.clusters[cluster].keys.iter().map(|write| write.key).collect()
+    }
+
+    /// Notes that `cluster` was founded by a member of `rival`, and that they have met at the time `at` or earlier.
+    pub(super) fn add_rival(&mut self, cluster: ClusterNumber, rival: ClusterNumber, at: Nanos) {
+        self.clusters[cluster].rivals.entry(rival).or_insert(at);
+    }
+
+    /// Notes that the operator may have kept any two clusters from meeting.
+    pub(super) fn forget_rivals(&mut self) {
+        self.clusters.iter_mut().for_each(|cluster| cluster.rivals.clear());
+    }
+
+    /// Judges an observation.
     pub fn observe(&mut self, now: Nanos, seen: Seen) -> Result<(), Violation> {
         let violation = |checker| move |finding: Finding| finding.safety(checker, now);
         self.identity.observe(now, &seen).map_err(violation("identity"))?;
         match seen {
             Seen::Founded(origin) => {
-                let mut cluster = Cluster { origin, ..Cluster::default() };
-                if let Origin::Recovery { from, before } = origin {
-                    cluster.keys = self.clusters[from].promised(before).collect();
-                    cluster.source_term = self.clusters[from].term;
-                }
-                self.failed_probes.clear();
-                self.clusters.push(cluster);
+                self.found(origin);
                 Ok(())
             }
             Seen::Returned if self.are_two_serving(now) => Ok(()),
@@ -193,20 +223,18 @@ impl Promises {
     }
 
     fn check_writers(&mut self, sent_at: Nanos) -> Result<(), Finding> {
-        let writers = self.clusters.iter().enumerate().filter(|(_, cluster)| cluster.origin == Origin::Flags);
-        let writers: Vec<_> = writers
-            .filter_map(|(number, it)| Some((number, it.keys.first()?.acknowledged_at, it.last_write?)))
-            .collect();
-        for (place, (number, serves_since, younger)) in writers.iter().enumerate() {
-            let met_at = self.disturbed_at.max(*serves_since);
-            let beside = self.clusters[*number].beside;
-            for (other, _, older) in &writers[..place] {
+        for cluster in &self.clusters {
+            let (Some(first), Some(younger)) = (cluster.keys.first(), cluster.last_write) else { continue };
+            let serves_since = first.acknowledged_at;
+            for (other, since) in &cluster.rivals {
+                let Some(older) = self.clusters[*other].last_write else { continue };
+                let met_at = self.disturbed_at.max(serves_since).max(*since);
                 let both_wrote_at = older.0.min(younger.0);
                 let split_ns = both_wrote_at.saturating_sub(met_at);
-                let is_split = both_wrote_at > (*serves_since).max(sent_at.saturating_sub(SECOND));
-                if Some(*other) == beside {
+                let is_split = both_wrote_at > serves_since.max(sent_at.saturating_sub(SECOND));
+                if Some(*other) == cluster.beside {
                     self.excuses.extend(is_split.then_some(ServerExcuse::ReusedHost));
-                } else if split_ns <= SPLIT_TIME_MAX {
+                } else if split_ns <= MEETING_TIME {
                     self.excuses.extend(is_split.then_some(ServerExcuse::NotMetYet));
                 } else {
                     let (one, other, ms) = (older.1, younger.1, split_ns / MS);

@@ -10,11 +10,7 @@ use detcd_sim::finding;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 
-use crate::event::{ClusterNumber, Seen};
-use crate::host::world::SECOND;
-
-/// How long two processes that run may take to learn of each other.
-pub(crate) const MEETING_TIME: Nanos = 10 * SECOND;
+use super::seen::{ClusterNumber, MEETING_TIME, Seen};
 
 #[derive(Default)]
 pub(super) struct Identity {

@@ -1,4 +1,4 @@
-//! The hosts of a sequence, as processes and directories.
+//! An operator's hosts, as processes and directories.
 
 use std::cell::RefCell;
 use std::fs;
@@ -7,32 +7,42 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use detcd_core::NodeConfig;
 use detcd_core::api::{Request, Response};
 use detcd_harness::cluster::{Cluster, ClusterOptions};
+use detcd_history::operator::{HostFlags, Hosts};
 use detcd_history::recorder::Endpoints;
-use detcd_history::sequence::{HostFlags, Hosts};
 use detcd_sim::history::Nanos;
+use detcd_sim::impact::StepResult;
 use detcd_sim::machine::{MachineId, PerMachine};
-use detcd_sim::scenario::sequence::HostStep;
+use detcd_sim::steps::{Act, Operation, Reply, UNREACHABLE};
 use tokio::time::sleep;
 
+use crate::support::{Setup, changed_flags};
 use crate::world::POLL;
 
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 const BACKUP: &str = "backup.db";
 
 #[derive(Default)]
 struct Service {
     is_started: bool,
     exited_at: Option<Instant>,
+    /// The term in which its member leads.
+    leads_in: Option<u64>,
+    /// The flags for the knobs that steps have changed.
+    knob_flags: Vec<String>,
 }
 
 pub(super) struct Processes {
     program: PathBuf,
     pub is_detcd: bool,
-    /// The flags that the sequence does not set.
+    /// The flags that no step sets, and the knobs that they stand for.
     flags: Vec<Vec<String>>,
+    planned: PerMachine<NodeConfig>,
+    pub results: RefCell<Vec<StepResult>>,
     cluster: RefCell<Cluster>,
     services: RefCell<PerMachine<Service>>,
     began: Instant,
@@ -50,7 +60,7 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 impl Processes {
-    pub fn new(program: &Path, flags: Vec<Vec<String>>) -> Result<Processes, String> {
+    pub fn new(Setup { program, flags, plan, .. }: &Setup) -> Result<Processes, String> {
         let help = Command::new(program).arg("--help").output().map_err(|it| format!("{}: {it}", program.display()))?;
         let options = ClusterOptions { program: program.into(), members: flags.len(), flags: Vec::new() };
         Ok(Processes {
@@ -58,7 +68,9 @@ impl Processes {
             is_detcd: String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).contains("--auto-replace"),
             cluster: Cluster::prepare(&options).map_err(|error| error.to_string())?.into(),
             services: PerMachine::new(flags.len(), |_| Service::default()).into(),
-            flags,
+            flags: flags.clone(),
+            planned: plan.nodes.clone(),
+            results: RefCell::default(),
             began: Instant::now(),
             error: RefCell::default(),
         })
@@ -68,14 +80,18 @@ impl Processes {
         result.map_err(|error| _ = self.error.borrow_mut().get_or_insert(error.to_string())).ok()
     }
 
-    /// Reaps the member if it has exited, and returns whether it runs.
-    fn is_running(&self, host: MachineId) -> bool {
-        let mut cluster = self.cluster.borrow_mut();
-        let has_process = |cluster: &Cluster| cluster.members()[host.place()].pid().is_some();
-        if has_process(&cluster) && self.checked(cluster.poll_exit(host.place())).flatten().is_some() {
-            self.services.borrow_mut()[host].exited_at = Some(Instant::now());
+    /// Follows whether a member leads.
+    pub async fn poll_status(&self, host: MachineId) {
+        loop {
+            let status = self.call(host, Request::Status(Default::default())).await;
+            self.services.borrow_mut()[host].leads_in = match status {
+                Ok(Response::Status(it)) if it.header.is_some_and(|own| own.member_id == it.leader) => {
+                    Some(it.raft_term)
+                }
+                _ => None,
+            };
+            sleep(STATUS_INTERVAL).await;
         }
-        has_process(&cluster)
     }
 
     /// Restarts the members that have exited, until this runner fails.
@@ -85,7 +101,7 @@ impl Processes {
                 return error;
             }
             for host in MachineId::first(self.flags.len()).filter(|host| !self.is_running(*host)) {
-                let Service { is_started, exited_at } = self.services.borrow()[host];
+                let Service { is_started, exited_at, .. } = self.services.borrow()[host];
                 if is_started && exited_at.is_some_and(|at| at.elapsed() >= RESTART_PAUSE) {
                     self.checked(self.cluster.borrow_mut().launch(host.place()));
                 }
@@ -124,7 +140,7 @@ impl Processes {
         let mut command = Command::new(program);
         command.args(subcommand.split(' ')).arg(self.cluster.borrow().folder().join(BACKUP)).args(flags);
         let output = tokio::task::spawn_blocking(move || command.output()).await.expect("it does not panic");
-        match self.checked(output.map_err(|error| format!("this sequence needs {}: {error}", program.display()))) {
+        match self.checked(output.map_err(|error| format!("this step needs {}: {error}", program.display()))) {
             Some(output) if output.status.success() => Ok(()),
             Some(output) => Err(String::from_utf8_lossy(&output.stderr).trim().into()),
             None => std::future::pending().await,
@@ -143,12 +159,20 @@ impl Hosts for Processes {
         sleep(Duration::from_nanos(time)).await;
     }
 
-    fn begin(&self, step: &HostStep) {
+    fn begin(&self, operation: &Operation) {
         use io::Write as _;
         for member in self.cluster.borrow().members() {
             let log = fs::File::options().create(true).append(true).open(member.log_path());
-            self.checked(log.and_then(|mut log| log.write_all(format!("==== {step}\n").as_bytes())));
+            self.checked(log.and_then(|mut log| log.write_all(format!("==== {operation}\n").as_bytes())));
         }
+    }
+
+    fn report(&self, result: StepResult) {
+        self.results.borrow_mut().push(result);
+    }
+
+    fn configure(&self, host: MachineId, config: &NodeConfig) {
+        self.services.borrow_mut()[host].knob_flags = changed_flags(&self.program, &self.planned[host], config);
     }
 
     fn start(&self, host: MachineId, flags: &HostFlags) {
@@ -162,21 +186,39 @@ impl Hosts for Processes {
         arguments.extend(flags.forces.then(|| "--force-new-cluster".into()));
         arguments.extend((flags.replaces_itself && self.is_detcd).then(|| "--auto-replace".into()));
         arguments.extend(self.flags[host.place()].iter().cloned());
+        let knob_flags = self.services.borrow()[host].knob_flags.clone();
+        arguments.extend(knob_flags.iter().cloned());
         self.cluster.borrow_mut().set_arguments(host.place(), arguments);
         self.checked(self.cluster.borrow_mut().launch(host.place()));
-        self.services.borrow_mut()[host] = Service { is_started: true, exited_at: None };
+        self.services.borrow_mut()[host] = Service { is_started: true, knob_flags, ..Service::default() };
     }
 
-    async fn stop(&self, host: MachineId, is_graceful: bool) {
+    async fn stop(&self, host: MachineId, how: Act) {
         self.services.borrow_mut()[host].is_started = false;
         let began = Instant::now();
-        if is_graceful && self.is_running(host) {
+        if how == Act::Stop && self.is_running(host) {
             self.cluster.borrow().request_stop(host.place());
             while self.is_running(host) && began.elapsed() < STOP_TIMEOUT {
                 sleep(POLL).await;
             }
         }
         self.cluster.borrow_mut().kill(host.place());
+    }
+
+    /// Reaps the member if it has exited, and returns whether it runs.
+    fn is_running(&self, host: MachineId) -> bool {
+        let mut cluster = self.cluster.borrow_mut();
+        let has_process = |cluster: &Cluster| cluster.members()[host.place()].pid().is_some();
+        if has_process(&cluster) && self.checked(cluster.poll_exit(host.place())).flatten().is_some() {
+            self.services.borrow_mut()[host].exited_at = Some(Instant::now());
+        }
+        has_process(&cluster)
+    }
+
+    fn leader(&self) -> Option<MachineId> {
+        let services = self.services.borrow();
+        let leaders = services.by_machine().filter(|(_, service)| service.is_started && service.leads_in.is_some());
+        leaders.max_by_key(|(_, service)| service.leads_in).map(|(host, _)| host)
     }
 
     fn has_exited(&self, host: MachineId) -> bool {
@@ -216,8 +258,9 @@ impl Hosts for Processes {
         self.cluster.borrow().members()[host.place()].peer_url()
     }
 
-    async fn call(&self, host: MachineId, request: Request) -> Option<Response> {
+    async fn call(&self, host: MachineId, request: Request) -> Reply {
         let port = self.cluster.borrow().members()[host.place()].client_port();
-        Endpoints::on_loopback([port].into_iter()).connect(0).await.ok()?.call(request).await.ok()
+        let connection = Endpoints::on_loopback([port].into_iter()).connect(0).await;
+        connection.map_err(|_| UNREACHABLE)?.call(request).await
     }
 }

@@ -1,4 +1,4 @@
-//! Runs an operator's sequence on real servers, and lets etcd judge detcd.
+//! Takes an operator's steps on real servers, and lets etcd judge detcd.
 //!
 //! It is a fault if, twice in a row, etcd ends up serving every write that a disk still has, and detcd does not.
 
@@ -10,21 +10,24 @@ use std::path::Path;
 use std::rc::Rc;
 
 use detcd_history::Verdict;
-use detcd_history::sequence::{Operator, Summary};
+use detcd_history::operator::{Operator, Summary};
 use detcd_sim::check::Violation;
+use detcd_sim::impact::StepResult;
 use detcd_sim::machine::MachineId;
-use detcd_sim::scenario::sequence::HostStep;
+use detcd_sim::scenario::Step;
+use detcd_sim::steps::Interpreter;
 use serde_json::{Value, json};
 use tokio::task::spawn_local;
 
 use self::hosts::Processes;
 use crate::support::Setup;
 
-/// How a sequence has ended on one server.
+/// How the steps have ended on one server.
 struct End {
     server: String,
     is_detcd: bool,
     summary: Summary,
+    results: Vec<StepResult>,
     violation: Option<Violation>,
     logs: Vec<Vec<u8>>,
 }
@@ -35,13 +38,15 @@ impl End {
     }
 }
 
-async fn run(hosts: Processes, count: usize, server: String, steps: Vec<HostStep>) -> Result<End, String> {
+async fn run(hosts: Processes, count: usize, server: String, steps: Interpreter) -> Result<End, String> {
     let operator = Rc::new(Operator::new(hosts, count));
     let found = Rc::new(RefCell::new(None));
     let mut writers = tokio::task::JoinSet::new();
     for host in MachineId::first(count) {
         let operator = Rc::clone(&operator);
         let found = Rc::clone(&found);
+        let poller = Rc::clone(&operator);
+        writers.spawn_local(async move { poller.hosts.poll_status(host).await });
         writers.spawn_local(async move {
             loop {
                 let violation = operator.write(host).await;
@@ -50,7 +55,7 @@ async fn run(hosts: Processes, count: usize, server: String, steps: Vec<HostStep
         });
     }
     let result = tokio::select! {
-        result = operator.perform(&steps) => result,
+        result = operator.perform(steps) => result,
         error = operator.hosts.supervise() => return Err(error),
     };
     writers.shutdown().await;
@@ -58,35 +63,37 @@ async fn run(hosts: Processes, count: usize, server: String, steps: Vec<HostStep
         server,
         is_detcd: operator.hosts.is_detcd,
         summary: result.clone().unwrap_or_default(),
+        results: operator.hosts.results.take(),
         violation: found.take().or(result.err()),
         logs: operator.hosts.logs(),
     })
 }
 
-/// The last attempt at a sequence on all servers.
+/// The last attempt at the steps on all servers.
 pub struct Comparison {
-    steps: Vec<HostStep>,
+    steps: Vec<Step>,
     ends: Vec<End>,
 }
 
 impl Comparison {
-    /// Runs `steps` on the servers of all `setups` at once, and again if detcd does worse.
-    pub async fn of(setups: &[Setup], steps: &[HostStep]) -> Result<Comparison, String> {
-        let first = Comparison::once(setups, steps).await?;
-        if first.is_worse() && first.violation().is_none() { Comparison::once(setups, steps).await } else { Ok(first) }
+    /// Takes the steps on the servers of all `setups` at once, and again if detcd does worse.
+    pub async fn of(setups: &[Setup]) -> Result<Comparison, String> {
+        let first = Comparison::once(setups).await?;
+        if first.is_worse() && first.violation().is_none() { Comparison::once(setups).await } else { Ok(first) }
     }
 
-    async fn once(setups: &[Setup], steps: &[HostStep]) -> Result<Comparison, String> {
+    async fn once(setups: &[Setup]) -> Result<Comparison, String> {
         let mut runs = Vec::new();
-        for Setup { program, flags, .. } in setups {
-            let hosts = Processes::new(program, flags.clone())?;
-            runs.push(spawn_local(run(hosts, flags.len(), program.display().to_string(), steps.to_vec())));
+        for setup in setups {
+            let steps = Interpreter::of(&setup.plan).expect("there are steps");
+            let server = setup.program.display().to_string();
+            runs.push(spawn_local(run(Processes::new(setup)?, setup.flags.len(), server, steps)));
         }
         let mut ends = Vec::new();
         for run in runs {
             ends.push(run.await.map_err(|error| error.to_string())??);
         }
-        Ok(Comparison { steps: steps.to_vec(), ends })
+        Ok(Comparison { steps: setups[0].plan.script.steps.clone(), ends })
     }
 
     fn is_worse(&self) -> bool {
@@ -119,29 +126,40 @@ impl Comparison {
 
     /// Returns the object of `--json`.
     pub fn json(&self) -> Value {
-        let server = |End { server, summary, violation, .. }: &End| {
+        let server = |End { server, summary, results, violation, .. }: &End| {
             let serving = Vec::from_iter(summary.serving.iter().map(ToString::to_string));
             let detail = violation.as_ref().map(|it| &it.detail);
-            json!({"server": server, "serving": serving, "missing": summary.missing, "detail": detail})
+            let missing = summary.missing;
+            json!({"server": server, "serving": serving, "missing": missing, "detail": detail, "steps": results})
         };
         let servers = Value::from_iter(self.ends.iter().map(server));
-        json!({"verdict": self.verdict().word(), "sequence": self.steps, "servers": servers})
+        let sequence = Vec::from_iter(self.steps.iter().map(Step::text));
+        json!({"verdict": self.verdict().word(), "sequence": sequence, "servers": servers})
     }
 }
 
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", self.verdict().word(), if self.is_worse() { "; etcd does better" } else { "" })?;
-        for End { server, summary: Summary { serving, missing }, violation, .. } in &self.ends {
+        for End { server, summary: Summary { serving, missing }, results, violation, .. } in &self.ends {
             match missing {
+                None if results.iter().any(|result| result.has_failed) => write!(f, "\n  {server}: a step has failed")?,
                 None => write!(f, "\n  {server}: nobody serves")?,
                 Some(0) => write!(f, "\n  {server}: {serving:?} serve, with all writes")?,
                 Some(count) => write!(f, "\n  {server}: {serving:?} serve, without {count} writes that a disk has")?,
             }
             violation.iter().try_for_each(|it| write!(f, "; {} violated: {}", it.checker, it.detail))?;
+            for StepResult { line, step, result, .. } in results.iter().filter(|it| it.is_unexpected_error) {
+                write!(f, "\n    line {line}: `{step}` has no `expect`, and got \"{result}\"")?;
+            }
         }
-        if self.verdict() != Verdict::Ok {
-            write!(f, "\n  sequence = {}", json!(self.steps))?;
+        // Drawn steps have no lines.
+        if self.verdict() != Verdict::Ok && self.steps[0].line.is_none() {
+            write!(
+                f,
+                "\n  steps = [\n{}  ]",
+                String::from_iter(self.steps.iter().map(|step| format!("    {step},\n")))
+            )?;
         }
         Ok(())
     }

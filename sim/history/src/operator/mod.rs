@@ -1,27 +1,37 @@
-//! Performs an operator's sequence under a writer, on the simulated or real hosts of a level.
+//! An operator, who takes a scenario's steps under a writer, on the simulated or real hosts of a level.
 //!
-//! Each write puts a new key and lists all keys, in one transaction. So its response shows which history has taken it,
-//! whatever IDs and revisions the clusters share.
+//! Each write puts a new key and lists all of the writer's keys, in one transaction. So its response shows which
+//! history has taken it, whatever IDs and revisions the clusters share.
 
 mod advice;
+mod identity;
 mod ledger;
+mod promises;
+mod seen;
+mod stage;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
+use detcd_core::NodeConfig;
+use detcd_core::accounts::prefix_range;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{self as pb, request_op, response_op};
 use detcd_sim::check::{Finding, ServerExcuse, Violation};
 use detcd_sim::finding;
 use detcd_sim::history::{MS, Nanos};
-use detcd_sim::machine::MachineId;
-use detcd_sim::scenario::sequence::{Act, HostStep};
+use detcd_sim::impact::StepResult;
+use detcd_sim::machine::{MachineId, PerMachine};
+use detcd_sim::steps::{Act, Interpreter, Operation, Reply};
 
-#[doc(hidden)]
 pub use self::advice::Advisers;
+use self::ledger::Ledger;
 pub use self::ledger::{HostFlags, Summary};
-use self::ledger::{Ledger, MEETING_TIME};
+pub use self::promises::Promises;
+pub use self::seen::{ClusterNumber, MEETING_TIME, Origin, Seen};
 
+/// The prefix of the writer's keys.
+const PREFIX: &str = "writer/";
 /// How long a step waits for a member, and how long the members then have to serve.
 const WAIT_MAX: Nanos = 15_000 * MS;
 const SETTLE_MAX: Nanos = 30_000 * MS;
@@ -38,12 +48,20 @@ pub trait Hosts {
     fn now(&self) -> Nanos;
     /// Waits.
     async fn sleep(&self, time: Nanos);
-    /// Reports that a step begins.
-    fn begin(&self, step: &HostStep);
+    /// Reports that an operation begins.
+    fn begin(&self, operation: &Operation);
+    /// Reports a step that has ended.
+    fn report(&self, result: StepResult);
+    /// Gives the next process on `host` the knobs of `config`.
+    fn configure(&self, host: MachineId, config: &NodeConfig);
     /// Starts a stopped service.
     fn start(&self, host: MachineId, flags: &HostFlags);
-    /// Stops a started service.
-    async fn stop(&self, host: MachineId, is_graceful: bool);
+    /// Stops a started service, by [`Act::Stop`], [`Act::Kill`] or [`Act::Crash`].
+    async fn stop(&self, host: MachineId, how: Act);
+    /// Returns whether a host has a process.
+    fn is_running(&self, host: MachineId) -> bool;
+    /// Returns the leader of the newest term.
+    fn leader(&self) -> Option<MachineId>;
     /// Returns whether the member of a started service has exited since then.
     fn has_exited(&self, host: MachineId) -> bool;
     /// Copies a disk.
@@ -57,7 +75,7 @@ pub trait Hosts {
     /// Returns a host's peer URL.
     fn peer_url(&self, host: MachineId) -> String;
     /// Makes one attempt at a request.
-    async fn call(&self, host: MachineId, request: Request) -> Option<Response>;
+    async fn call(&self, host: MachineId, request: Request) -> Reply;
 }
 
 /// The operator. A level runs [`Operator::perform`] beside one [`Operator::write`] for each host.
@@ -66,19 +84,20 @@ pub struct Operator<H: Hosts> {
     pub hosts: H,
     count: usize,
     ledger: RefCell<Ledger>,
-    /// The images in the order in which they were taken, each with its host and its keys.
-    images: RefCell<Vec<Image<H>>>,
-    backup_keys: RefCell<Option<BTreeSet<u64>>>,
+    /// The last image of each host.
+    images: RefCell<BTreeMap<MachineId, (H::Image, Origin)>>,
+    backup: Cell<Option<Origin>>,
+    /// The member ID in the last response of each host.
+    ids: RefCell<PerMachine<u64>>,
     last_key: Cell<u64>,
 }
-
-type Image<H> = (MachineId, <H as Hosts>::Image, BTreeSet<u64>);
 
 impl<H: Hosts> Operator<H> {
     /// Creates the operator of `count` empty hosts.
     pub fn new(hosts: H, count: usize) -> Operator<H> {
         let ledger = Ledger::new(count).into();
-        Operator { hosts, count, ledger, images: RefCell::default(), backup_keys: None.into(), last_key: 0.into() }
+        let ids = PerMachine::new(count, |_| 0).into();
+        Operator { hosts, count, ledger, images: RefCell::default(), backup: None.into(), ids, last_key: 0.into() }
     }
 
     /// Writes to a host whenever its service is started, until a response shows a violation.
@@ -96,31 +115,36 @@ impl<H: Hosts> Operator<H> {
         let start = self.ledger.borrow().start_of(host)?;
         let sent_at = self.hosts.now();
         self.last_key.update(|key| key + 1);
-        let put = pb::PutRequest { key: self.last_key.get().to_string().into(), ..Default::default() };
-        let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), keys_only: true, ..Default::default() };
+        let put = pb::PutRequest { key: format!("{PREFIX}{}", self.last_key.get()).into(), ..Default::default() };
+        let (key, range_end) = prefix_range(PREFIX.into());
+        let all = pb::RangeRequest { key, range_end, keys_only: true, ..Default::default() };
         let ops = [request_op::Request::RequestPut(put), request_op::Request::RequestRange(all)];
         let success = ops.map(|request| pb::RequestOp { request: Some(request) }).into();
         let txn = Request::Txn(pb::TxnRequest { success, ..Default::default() });
-        let Response::Txn(mut txn) = self.hosts.call(host, txn).await? else { return None };
+        let Response::Txn(mut txn) = self.hosts.call(host, txn).await.ok()? else { return None };
         let response_op::Response::ResponseRange(range) = txn.responses.pop()?.response? else { return None };
-        let keys = range.kvs.iter().filter_map(|kv| str::from_utf8(&kv.key).ok()?.parse().ok()).collect();
+        let keys =
+            range.kvs.iter().filter_map(|kv| str::from_utf8(&kv.key[PREFIX.len()..]).ok()?.parse().ok()).collect();
         // The operator may have changed the disk meanwhile.
         if self.ledger.borrow().start_of(host) != Some(start) {
             return None;
         }
+        self.ids.borrow_mut()[host] = txn.header?.member_id;
         self.ledger.borrow_mut().named_cluster(host, txn.header?.cluster_id);
-        let judged = self.ledger.borrow_mut().served(host, sent_at, keys, |other| self.hosts.has_exited(other));
+        let has_exited = |other| self.hosts.has_exited(other);
+        let judged = self.ledger.borrow_mut().served(host, sent_at, self.hosts.now(), keys, has_exited);
         if judged.is_ok()
             && let Some(members) = self.members(host).await
         {
             self.ledger.borrow_mut().listed(host, start, sent_at, members.into_iter().map(|(it, _)| it).collect());
         }
-        Some(judged.map_err(|(checker, finding)| finding.safety(checker, self.hosts.now())))
+        Some(judged)
     }
 
     /// Returns the hosts and the IDs that a member lists.
     async fn members(&self, host: MachineId) -> Option<Vec<(MachineId, u64)>> {
-        let Response::MemberList(list) = self.hosts.call(host, Request::MemberList(Default::default())).await? else {
+        let Response::MemberList(list) = self.hosts.call(host, Request::MemberList(Default::default())).await.ok()?
+        else {
             return None;
         };
         let host_of = |member: &pb::Member| {
@@ -132,11 +156,21 @@ impl<H: Hosts> Operator<H> {
     /// Performs the steps, waits for the members to settle, and says what they then serve.
     ///
     /// # Errors
-    /// Fails if a member that must serve does not.
-    pub async fn perform(&self, steps: &[HostStep]) -> Result<Summary, Violation> {
-        for step in steps {
-            self.take(step).await?;
+    /// Fails if a step fails, or if a member that must serve does not.
+    pub async fn perform(&self, steps: Interpreter) -> Result<Summary, Violation> {
+        if !steps.begins_empty() {
+            for host in MachineId::first(self.count) {
+                self.take(Act::Start, host).await?;
+            }
+            for host in MachineId::first(self.count) {
+                self.expect(host).await?;
+            }
         }
+        stage::interpret(self, steps).await?;
+        self.settle().await
+    }
+
+    async fn settle(&self) -> Result<Summary, Violation> {
         self.hosts.sleep(MEETING_TIME).await;
         let since = self.hosts.now();
         self.hosts.sleep(2 * WRITE_PAUSE).await;
@@ -146,7 +180,7 @@ impl<H: Hosts> Operator<H> {
             if let Some(why) = self.ledger.borrow().why_somebody_must_serve() {
                 return Err(self.broken(finding!("no member takes a write, although {why}")));
             }
-            self.ledger.borrow_mut().excuses.push(ServerExcuse::NoQuorum);
+            self.ledger.borrow_mut().excuse(ServerExcuse::NoQuorum);
         }
         Ok(summary())
     }
@@ -155,47 +189,50 @@ impl<H: Hosts> Operator<H> {
         finding.liveness("procedures", self.hosts.now())
     }
 
-    async fn take(&self, step: &HostStep) -> Result<(), Violation> {
-        self.hosts.begin(step);
-        match step {
-            HostStep::Sleep(ms) => self.hosts.sleep(ms * MS).await,
-            HostStep::On(act, host, settings) => {
-                self.ledger.borrow_mut().configure(*host, settings);
-                let done = self.act(*act, *host).await;
-                done.map_err(|why| self.broken(finding!("`{step}`: {why}").about(*host)))?;
-            }
+    async fn expect(&self, host: MachineId) -> Result<(), Violation> {
+        if self.wait_for(host, SETTLE_MAX).await {
+            Ok(())
+        } else {
+            Err(self.broken(finding!("takes no write").by(host)))
         }
-        Ok(())
     }
 
-    async fn act(&self, act: Act, host: MachineId) -> Result<(), String> {
-        let keys = self.ledger.borrow().keys(host);
+    /// Does an act whose effect a later one checks.
+    async fn take(&self, act: Act, host: MachineId) -> Result<(), Violation> {
+        self.operate(&Operation::new(act, host)).await.map(drop)
+    }
+
+    /// Does an operation. The inner error says why that was not possible.
+    async fn operate(&self, operation: &Operation) -> Result<Result<(), String>, Violation> {
+        let Operation { act, host, source, ref settings, after } = *operation;
+        if after > 0 {
+            self.hosts.sleep(after).await;
+        }
+        self.hosts.begin(operation);
+        self.ledger.borrow_mut().configure(host, settings);
         match act {
             Act::Start => self.restart(host, false).await,
-            Act::Stop | Act::Kill => self.stop(host, act == Act::Stop).await,
-            Act::Wait => _ = self.wait_for(host, WAIT_MAX).await,
-            Act::Expect => {
-                return self.wait_for(host, SETTLE_MAX).await.then_some(()).ok_or("it takes no write".into());
+            Act::Stop | Act::Kill | Act::Crash => self.stop(host, act).await,
+            Act::Wipe => {
+                self.stop(host, Act::Crash).await;
+                self.set_disk(host, None, Origin::Unknown).await;
             }
-            Act::Wipe => self.set_disk(host, None, None).await,
-            Act::Image => self.images.borrow_mut().push((host, self.hosts.image(host), keys)),
+            Act::Image => _ = self.images.borrow_mut().insert(host, self.image(host)),
             Act::RollBack | Act::Copy => {
-                let found = self.images.borrow().iter().rfind(|(of, ..)| act == Act::Copy || *of == host).cloned();
-                if let Some((_, image, keys)) = found {
-                    self.set_disk(host, Some(image), Some(keys)).await;
-                }
+                let last = self.images.borrow().get(&source.unwrap_or(host)).cloned();
+                let Some((image, origin)) = last.or_else(|| source.map(|source| self.image(source))) else {
+                    return Ok(Err("there is no image".into()));
+                };
+                self.set_disk(host, Some(image), origin).await;
             }
-            Act::Backup => {
-                if self.wait_for(host, WAIT_MAX).await && self.hosts.back_up(host).await {
-                    self.backup_keys.replace(Some(keys));
-                }
-            }
+            Act::Backup => return Ok(self.back_up(host).await),
             Act::Restore => {
-                let Some(keys) = self.backup_keys.borrow().clone() else { return Ok(()) };
-                self.set_disk(host, None, Some(keys)).await;
+                let Some(origin) = self.backup.get() else { return Ok(Err("there is no backup".into())) };
+                self.set_disk(host, None, origin).await;
                 self.ledger.borrow_mut().restored(host);
                 let flags = self.ledger.borrow().flags(host);
-                self.hosts.restore(host, &flags).await?;
+                let restored = self.hosts.restore(host, &flags).await;
+                restored.map_err(|why| self.broken(finding!("`{operation}`: {why}").about(host)))?;
             }
             Act::Force => {
                 self.restart(host, true).await;
@@ -203,48 +240,65 @@ impl<H: Hosts> Operator<H> {
                 self.wait(WAIT_MAX, || self.hosts.has_exited(host) || self.ledger.borrow().serves(host, since)).await;
                 self.restart(host, false).await;
             }
-            Act::Add | Act::Remove => self.change_members(host, act == Act::Add).await,
+            Act::Add | Act::Remove => return Ok(self.change_members(host, act == Act::Add).await),
+            Act::Wait | Act::Expect => unreachable!("these are translated into conditions"),
         }
-        Ok(())
+        Ok(Ok(()))
     }
 
-    async fn stop(&self, host: MachineId, is_graceful: bool) {
+    async fn stop(&self, host: MachineId, how: Act) {
         let is_started = self.ledger.borrow_mut().stopping(host);
         if is_started {
-            self.hosts.stop(host, is_graceful).await;
-            self.ledger.borrow_mut().stopped(host, self.hosts.now(), is_graceful);
+            self.hosts.stop(host, how).await;
+            self.ledger.borrow_mut().stopped(host, self.hosts.now(), how == Act::Stop);
         }
     }
 
     async fn restart(&self, host: MachineId, forces: bool) {
-        self.stop(host, true).await;
+        self.stop(host, Act::Stop).await;
         self.ledger.borrow_mut().started(host, self.hosts.now(), forces);
         self.hosts.start(host, &HostFlags { forces, ..self.ledger.borrow().flags(host) });
     }
 
-    async fn set_disk(&self, host: MachineId, image: Option<H::Image>, keys: Option<BTreeSet<u64>>) {
-        self.stop(host, true).await;
+    fn image(&self, host: MachineId) -> (H::Image, Origin) {
+        (self.hosts.image(host), self.ledger.borrow().copy_of(host, self.hosts.now()))
+    }
+
+    async fn set_disk(&self, host: MachineId, image: Option<H::Image>, origin: Origin) {
+        self.stop(host, Act::Stop).await;
         self.hosts.set_disk(host, image);
-        self.ledger.borrow_mut().replace_disk(host, keys);
+        self.ledger.borrow_mut().replace_disk(host, origin);
+    }
+
+    async fn back_up(&self, host: MachineId) -> Result<(), String> {
+        let origin = self.ledger.borrow().copy_of(host, self.hosts.now());
+        // The member then has all that was acknowledged before.
+        if !self.wait_for(host, WAIT_MAX).await || !self.hosts.back_up(host).await {
+            return Err("it saves no backup".into());
+        }
+        self.backup.set(Some(origin));
+        Ok(())
     }
 
     /// Asks the other members in turn, until one has made the change or shows that it is made.
-    async fn change_members(&self, host: MachineId, adds: bool) {
+    async fn change_members(&self, host: MachineId, adds: bool) -> Result<(), String> {
         let deadline = self.hosts.now() + WAIT_MAX;
+        let mut result = Err("no other member lists the members".into());
         let is_other = |other: &MachineId| *other != host && self.ledger.borrow().start_of(*other).is_some();
         for other in Vec::from_iter(MachineId::first(self.count).filter(is_other)).into_iter().cycle() {
             if let Some(members) = self.members(other).await {
                 let peer_ur_ls = vec![self.hosts.peer_url(host)];
                 let request = match (adds, members.iter().find(|(listed, _)| *listed == host)) {
-                    (true, None) => Request::MemberAdd(pb::MemberAddRequest { peer_ur_ls, ..Default::default() }),
-                    (false, Some((_, id))) => Request::MemberRemove(pb::MemberRemoveRequest { id: *id }),
-                    _ => break,
+                    (true, None) => Some(Request::MemberAdd(pb::MemberAddRequest { peer_ur_ls, ..Default::default() })),
+                    (false, Some((_, id))) => Some(Request::MemberRemove(pb::MemberRemoveRequest { id: *id })),
+                    _ => None,
                 };
-                if self.hosts.call(other, request).await.is_some() {
-                    break;
-                }
+                result = match request {
+                    Some(request) => self.hosts.call(other, request).await.map(drop),
+                    None => Ok(()),
+                };
             }
-            if self.hosts.now() > deadline {
+            if result.is_ok() || self.hosts.now() > deadline {
                 break;
             }
             self.hosts.sleep(WRITE_PAUSE).await;
@@ -253,6 +307,7 @@ impl<H: Hosts> Operator<H> {
             self.ledger.borrow_mut().removed(host);
         }
         self.ledger.borrow_mut().members_changed(self.hosts.now());
+        result
     }
 
     async fn wait_for(&self, host: MachineId, time: Nanos) -> bool {

@@ -1,11 +1,12 @@
-//! Draws an operator's sequence: an installation, and then a few tasks.
+//! Draws an operator's steps: an installation, and then a few tasks.
 //!
 //! A task does one thing to some hosts, in turn or at once. The choices are independent. A wipe is the most frequent
 //! task, because only an empty member has to decide how it starts.
 
 use crate::machine::MachineId;
 use crate::prng::{below, nth};
-use crate::scenario::sequence::{Act, HostStep, Layout, Setting};
+use crate::scenario::steps::{Act, Operation, Setting};
+use crate::scenario::{Layout, Step};
 
 /// What a task does to a host that it has stopped, before it starts it again.
 const TASKS: [&[Act]; 9] = [
@@ -23,18 +24,19 @@ const TASKS: [&[Act]; 9] = [
 struct Drawing {
     hosts: Vec<MachineId>,
     draw: u64,
-    steps: Vec<HostStep>,
+    steps: Vec<Step>,
 }
 
-/// Draws a sequence for `nodes` hosts in one of `layouts`. It ends with all services started.
-pub(super) fn draw(draw: u64, layouts: &[Layout], nodes: usize) -> Vec<HostStep> {
-    let mut drawing = Drawing { hosts: MachineId::first(nodes).collect(), draw, steps: Vec::new() };
+/// Draws the steps for `nodes` hosts in one of `layouts`. They end with all services started.
+pub(super) fn draw(draw: u64, layouts: &[Layout], nodes: usize) -> Vec<Step> {
+    let steps = vec![Step::doing("wipe all".into())];
+    let mut drawing = Drawing { hosts: MachineId::first(nodes).collect(), draw, steps };
     let layout = drawing.pick(layouts);
     drawing.install(layout);
+    drawing.steps.push(Step::doing("image all".into()));
     let hosts = drawing.shuffled();
-    drawing.each(Act::Image, &hosts);
     drawing.each(Act::Backup, &hosts[..1]);
-    drawing.steps.push(HostStep::Sleep(2_000));
+    drawing.steps.push(Step::doing("sleep 2s".into()));
     (0..drawing.pick(&[1, 2, 3])).for_each(|_| drawing.task());
     drawing.steps
 }
@@ -57,12 +59,21 @@ impl Drawing {
     }
 
     fn each_with(&mut self, act: Act, hosts: &[MachineId], settings: &[Setting]) {
-        self.steps.extend(hosts.iter().map(|host| HostStep::On(act, *host, settings.to_vec())));
+        for host in hosts.iter().copied() {
+            let source = (act == Act::Copy).then(|| self.shuffled()[0]);
+            let takes_flags = [Act::Start, Act::Restore, Act::Force].contains(&act);
+            let settings = if takes_flags { settings.to_vec() } else { Vec::new() };
+            self.steps.push(Step::attempting(&Operation { source, settings, ..Operation::new(act, host) }));
+        }
+    }
+
+    fn wait_for(&mut self, hosts: &[MachineId]) {
+        self.steps.extend(hosts.iter().copied().map(Step::waiting_for));
     }
 
     fn pause(&mut self) {
         let limit_ms = self.pick(&[500, 8_000]);
-        self.steps.push(HostStep::Sleep(below(nth(self.draw, 1), limit_ms)));
+        self.steps.push(Step::doing(format!("sleep {}ms", below(nth(self.draw, 1), limit_ms))));
     }
 
     fn install(&mut self, layout: Layout) {
@@ -78,19 +89,20 @@ impl Drawing {
                         host,
                         &[Setting::List(hosts[..=place].to_vec()), Setting::Joins(place > 0)],
                     );
-                    self.each(Act::Wait, host);
+                    self.wait_for(host);
                 }
             }
         }
         if layout == Layout::Debian {
-            self.each(Act::Wait, &hosts);
+            self.wait_for(&hosts);
             for host in hosts.chunks(1) {
+                self.each(Act::Stop, host);
                 self.each(Act::Wipe, host);
                 self.each_with(Act::Start, host, &[Setting::List(hosts.clone())]);
                 self.pause();
             }
         }
-        self.each(Act::Wait, &hosts);
+        self.wait_for(&hosts);
     }
 
     fn task(&mut self) {
@@ -110,10 +122,11 @@ impl Drawing {
         let settings = self.pick(&[Vec::new(), changed]);
         self.each(stop, down);
         for batch in targets.chunks(self.pick(&[1, targets.len()])) {
-            self.each_with(stop, batch, &settings);
-            acts.iter().for_each(|act| self.each(*act, batch));
+            self.each(stop, batch);
+            acts.iter().for_each(|act| self.each_with(*act, batch, &settings));
             self.pause();
-            self.each(Act::Start, batch);
+            self.each(Act::Stop, if acts == [Act::Force] { batch } else { &[] });
+            self.each_with(Act::Start, batch, &settings);
             self.pause();
         }
         self.each(Act::Start, down);
@@ -124,14 +137,23 @@ impl Drawing {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Scenario;
+    use crate::scenario::steps::Command;
 
     #[test]
-    fn every_step_is_drawn_and_reads_back() {
-        let steps = Vec::from_iter((0..200).flat_map(|seed| draw(seed, Layout::ALL, 3)));
-        for step in &steps {
-            assert_eq!(HostStep::try_from(step.to_string()).as_ref(), Ok(step));
+    fn every_act_is_drawn_as_a_valid_step() {
+        let mut scenario = Scenario::parse("", "name = 'a'\nnodes = 3\nserver.operator = {}").expect("it is valid");
+        let mut drawn = Vec::new();
+        for seed in 0..200 {
+            scenario.steps = draw(seed, Layout::ALL, 3);
+            assert_eq!(scenario.first_step_problem(), None);
+            drawn.extend(scenario.commands().filter_map(|(_, command)| match command {
+                Command::Host(command) => Some(command.act),
+                Command::Start(..) => Some(Act::Start),
+                _ => None,
+            }));
         }
-        let is_drawn = |act: &Act| steps.iter().any(|step| matches!(step, HostStep::On(it, ..) if it == act));
-        assert_eq!(Vec::from_iter(Act::ALL.iter().filter(|act| !is_drawn(act))), [&Act::Expect]);
+        let missing = Vec::from_iter(Act::ALL.iter().copied().filter(|act| !drawn.contains(act)));
+        assert_eq!(missing, [Act::Wait, Act::Expect, Act::Crash]);
     }
 }

@@ -1,11 +1,35 @@
 //! Finds the project's other programs, and builds them if this process belongs to a checkout.
 
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::{env, io};
 
 /// If this variable is set, the programs are up to date, and cargo is not started. It would wait for the build lock.
 const PREBUILT: &str = "DETCD_PREBUILT";
+
+/// The one program of the server level. Two others only start it under their names.
+pub const SERVER_LEVEL: &str = "detcd-serve";
+
+/// Replaces this process by the program of the server level, which then acts as `name`. Returns only if that fails.
+pub fn exec_server_level(name: &str) -> ExitCode {
+    let start =
+        |directory: PathBuf| Command::new(directory.join(SERVER_LEVEL)).arg0(name).args(env::args_os().skip(1)).exec();
+    let error = directory(&[name]).map_or_else(|error| error, start);
+    eprintln!("error: {name} needs {SERVER_LEVEL} beside it: {error}; build it with `{}`", build_command(name));
+    ExitCode::from(64)
+}
+
+/// Returns the command with which a user builds a program.
+pub fn build_command(name: &str) -> String {
+    format!("cargo build --release --workspace {}", selection(&[name]).join(" "))
+}
+
+/// Returns cargo's arguments for these programs, and for the one that they may start.
+fn selection<'a>(names: &[&'a str]) -> Vec<&'a str> {
+    let started = names.iter().any(|name| name.starts_with("detcd-server-")).then_some(SERVER_LEVEL);
+    names.iter().copied().chain(started).flat_map(|name| ["--bin", name]).collect()
+}
 
 /// Returns the directory that has the running program, or the programs that belong to the running test. A test, and a
 /// program under `cargo run --release`, builds `names` first, so that they are never stale.
@@ -52,7 +76,7 @@ fn build(names: &[&str], directory: &Path, is_test: bool) -> io::Result<()> {
     let mut cargo = cargo();
     cargo.args(["build", "--workspace", "--profile"]).arg(profile);
     cargo.arg("--target-dir").arg(directory.parent().unwrap_or(directory));
-    cargo.args(names.iter().flat_map(|name| ["--bin", name]));
+    cargo.args(selection(names));
     if is_test {
         // Any test target adds the features of the dev-dependencies, as `cargo test --workspace` does.
         cargo.args(["--quiet", "--test", "tidy"]);
