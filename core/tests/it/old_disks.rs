@@ -181,6 +181,27 @@ fn a_conflict_ends_when_the_member_gets_a_disk_without_it() {
     expect_no_report(&cluster, &[0, 1, 2]);
 }
 
+#[test]
+fn a_member_halts_although_it_has_lost_the_point_for_which_it_was_challenged() {
+    let mut earlier = Cluster::new(3, |_| {});
+    write(&mut earlier, "common", 1);
+    write(&mut earlier, "lost", 30);
+    let mut cluster = with_a_newer_disk(|_| {}, 0);
+    write(&mut cluster, "later", 150);
+    // Without this follower, the leader's challenge stays open.
+    let follower = 1 - cluster.leader();
+    cluster.kill(follower);
+    cluster.open(2);
+    cluster.run_ms(2 * TICK_MS);
+    cluster.kill(2);
+    cluster.disks[2] = earlier.disks.remove(2);
+    cluster.open(2);
+    cluster.run_ms(TICK_MS);
+    cluster.open(follower);
+    cluster.run_ms(5_000);
+    assert!(has_diverged(&cluster, 2), "{:?}", cluster.halted);
+}
+
 /// Returns a cluster whose member 2 has halted with another history.
 fn with_a_diverged_member() -> Cluster {
     let mut cluster = with_a_newer_disk(|_| {}, 0);

@@ -162,6 +162,8 @@ impl Member {
         let point = conflict.point;
         if conflict.is_denied {
             let known = self.histories.of(peer);
+            // A restart can take a member back to an earlier point that conflicts, too.
+            known.challenge.take_if(|challenge| challenge.point == point);
             if known.conflict == Some(point) {
                 *known = PeerHistory { conflict: None, challenge: None, is_in_minority: false, ..*known };
             }
