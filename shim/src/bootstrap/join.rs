@@ -84,7 +84,10 @@ pub enum JoinError {
     )]
     Diverged(PathBuf),
     /// The member may replace itself, but its cluster cannot do that.
-    #[error("--auto-replace: no member in --initial-cluster {0}; restore this member's data, or replace it by hand")]
+    #[error(
+        "--auto-replace: no member in --initial-cluster {0}; restore this member's data, or remove the member and add \
+        it again"
+    )]
     CannotReplace(&'static str),
     /// The SRV records do not list this member, or cannot be read.
     #[error("--discovery-srv: {0}")]

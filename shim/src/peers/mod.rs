@@ -68,7 +68,8 @@ pub(crate) fn log_cluster_mismatch(own: ClusterId, peer: NodeId, theirs: Cluster
     tracing::error!(
         "remote-peer-id" = %peer, "remote-peer-cluster-id" = %theirs, "local-member-cluster-id" = %own, %url,
         "next-step" = "give all initial members the same --initial-cluster, token and --restore-from; if the peer has \
-                       another cluster's data, stop it or correct the URL",
+                       another cluster's data, stop it or correct the URL; to join the peer's cluster, empty this \
+                       member's directory and run `etcdctl member add`",
         "request sent was ignored due to cluster ID mismatch"
     );
 }

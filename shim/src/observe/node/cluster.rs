@@ -123,6 +123,11 @@ impl ClusterObserver {
                 "next-step" = "check whether this member's disk is slow or full",
                 "transferring leadership because the leader cannot write to its disk"
             ),
+            Note::Mark(mark) if *mark == Mark::RemovedMemberStays.text() => tracing::warn!(
+                "next-step" = "it exits once its peers know of the removal; if they still list it, restart it, or \
+                               remove it and add it again",
+                "this member was removed, and serves no clients"
+            ),
             Note::Mark(mark) if *mark == Mark::LeaderBlockedByFullDisks.text() => limited!(
                 1,
                 error,

@@ -16,7 +16,8 @@ use super::{Hosts, Operator, Summary, WAIT_MAX};
 
 /// The words by which members advise to force a new cluster, and to add a member again.
 const FORCE: &[&str] = &["with --force-new-cluster", MISPLACED];
-const REPLACE: &[&str] = &["add it again", "add it to that cluster", "add this one", "member add", "add the members"];
+const REPLACE: &[&str] =
+    &["add it again", "add it to that cluster", "add this one", "member add", "add the members", "list one that runs"];
 /// A member on another one's directory cannot tell more. The operator knows where that came from.
 const MISPLACED: &str = "that this member's volume is mounted";
 

@@ -25,7 +25,7 @@ pub(super) async fn old_cluster(drill: &Drill) -> DrillResult {
     let all @ [leader, _, emptied] = operator.found_three().await?;
     operator.wipe(emptied);
     operator.spawn(emptied, &format!("{} --auto-replace", operator.founding()));
-    operator.read_exit(emptied, &["has cluster version 6 or later", "replace it by hand"]).await?;
+    operator.read_exit(emptied, &["has cluster version 6 or later", "add it again"]).await?;
     operator.replace(leader, emptied).await?;
     operator.check_serving(&all, "old").await
 }
