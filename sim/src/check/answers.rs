@@ -17,6 +17,7 @@ use detcd_core::{Note, Phase, Readiness, Role};
 
 use super::cluster_model::ClusterModel;
 use super::requests::is_timeout;
+use super::responses::entry_of;
 use super::{CheckConfig, Detail, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, SimulationConfig};
 use super::{Source, Standalone, Violation};
 use crate::history::{MS, Nanos};
@@ -28,6 +29,9 @@ const NAME: &str = "answers";
 
 /// Both ends give up a snapshot transfer that has been silent for this many election timeouts.
 const SNAPSHOT_ELECTION_TIMEOUTS: u64 = 4;
+
+/// The cluster version for which a change of users, roles or auth waits.
+const AUTH_SINCE: u64 = 4;
 
 /// The longest chain of messages for one request: three ReadIndex rounds of a follower (the one in flight, one for a
 /// token, and its own), each of which waits for a round of the leader, and the notice of a commit.
@@ -217,6 +221,12 @@ impl AnswersCheck {
     fn record_io(&mut self, cluster: &ClusterModel, now: Nanos, machine: MachineId, event: IoEvent<'_>) {
         let member = &mut self.members[machine];
         match event {
+            IoEvent::Called { caller, request, .. }
+                if cluster[machine].status.version < AUTH_SINCE
+                    && entry_of(request, caller).is_some_and(|entry| entry.auth.is_some()) =>
+            {
+                self.excuses.count(Excuse::AwaitsVersion)
+            }
             IoEvent::Called { call, request, .. } if is_judged(request) => {
                 member.calls.insert(call, Call { name: request.name(), arrived_at: now, is_write: request.is_write() });
             }

@@ -193,6 +193,11 @@ excuses! {
     Skips PreVoteWithoutIncarnation = "raft-messages: no incarnation",
     /// A stopping leader need not transfer its leadership again if its successor has handed it back.
     Skips LeadershipHandedBack = "timers: handed back",
+    /// A change of users, roles or auth waits for cluster version 4, so `answers` does not judge it before then.
+    Skips AwaitsVersion = "answers: cluster version",
+    /// A member may upload entries again if a segment that begins at or before them was lost. It continues from the
+    /// last segment before the hole.
+    Excuses UploadAfterHole = "archive: upload after a hole",
 
     @retired
     TimeoutAtDeadline = "requests: timeout",

@@ -301,9 +301,17 @@ impl Archived {
             };
             had && self.stored_at[*other] < process.started_at && history_of(other) == history_of(name)
         };
-        objects.keys().find(had_first).map_or(Ok(()), |other| {
-            Err(finding!("{machine} uploads the entries of {other} again, as {name}").about(machine))
-        })
+        let Some(other) = objects.keys().find(had_first) else { return Ok(()) };
+        let is_earlier_hole = |lost: &String| {
+            matches!(Object::parse(lost), Some(Object::Segment(had)) if had.start() <= entries.start())
+                && !objects.contains_key(lost)
+                && history_of(lost) == history_of(name)
+        };
+        if self.lossless.keys().any(is_earlier_hole) {
+            self.excuses.count(Excuse::UploadAfterHole);
+            return Ok(());
+        }
+        Err(finding!("{machine} uploads the entries of {other} again, as {name}").about(machine))
     }
 
     /// Deletes an object from the copy, and the lost bases that would have been deleted before it.
