@@ -39,8 +39,8 @@ pub struct Tree {
 const LEFT_OUT: [&str; 2] = ["target", ".git"];
 
 /// The directories of the workspace that a build reads, besides the manifests at its root.
-const BUILT_FROM: [&str; 7] =
-    [".cargo/", "core/", "sim/", "scenarios/", "shim/recording/", "replay/", "testbed/build/"];
+const BUILT_FROM: [&str; 8] =
+    [".cargo/", "core/", "sim/", "scenarios/", "shim/recording/", "replay/", "testbed/build/", "testbed/commit/"];
 
 /// The additional directories that a build of the server level reads.
 const SERVER_BUILT_FROM: [&str; 2] = ["shim/", "testbed/server-sim/"];

@@ -23,6 +23,8 @@ const TASKS: [&[Act]; 9] = [
 
 struct Drawing {
     hosts: Vec<MachineId>,
+    /// The host whose disk the current task copies.
+    source: MachineId,
     draw: u64,
     steps: Vec<Step>,
 }
@@ -30,7 +32,7 @@ struct Drawing {
 /// Draws the steps for `nodes` hosts in one of `layouts`. They end with all services started.
 pub(super) fn draw(draw: u64, layouts: &[Layout], nodes: usize) -> Vec<Step> {
     let steps = vec![Step::doing("wipe all".into())];
-    let mut drawing = Drawing { hosts: MachineId::first(nodes).collect(), draw, steps };
+    let mut drawing = Drawing { hosts: MachineId::first(nodes).collect(), source: MachineId::at(0), draw, steps };
     let layout = drawing.pick(layouts);
     drawing.install(layout);
     drawing.steps.push(Step::doing("image all".into()));
@@ -59,8 +61,8 @@ impl Drawing {
     }
 
     fn each_with(&mut self, act: Act, hosts: &[MachineId], settings: &[Setting]) {
+        let source = (act == Act::Copy).then_some(self.source);
         for host in hosts.iter().copied() {
-            let source = (act == Act::Copy).then(|| self.shuffled()[0]);
             let takes_flags = [Act::Start, Act::Restore, Act::Force].contains(&act);
             let settings = if takes_flags { settings.to_vec() } else { Vec::new() };
             self.steps.push(Step::attempting(&Operation { source, settings, ..Operation::new(act, host) }));
@@ -110,7 +112,8 @@ impl Drawing {
         let (targets, others) = hosts.split_at(self.pick(&Vec::from_iter(1..=hosts.len())));
         let down = self.pick(&[&[], others]);
         let acts = self.pick(&TASKS);
-        let stop = self.pick(&[Act::Stop, Act::Kill]);
+        let stop = self.pick(&[Act::Stop, Act::Kill, Act::Crash]);
+        self.source = self.shuffled()[0];
         let list = Setting::List(self.hosts.clone());
         let changed = self.pick(&[
             vec![list.clone(), Setting::Joins(false)],
@@ -154,6 +157,6 @@ mod tests {
             }));
         }
         let missing = Vec::from_iter(Act::ALL.iter().copied().filter(|act| !drawn.contains(act)));
-        assert_eq!(missing, [Act::Wait, Act::Expect, Act::Crash]);
+        assert_eq!(missing, [Act::Wait, Act::Expect]);
     }
 }

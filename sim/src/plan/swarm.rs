@@ -77,7 +77,7 @@ impl Scenario {
             settled.steps = super::operator_steps::draw(nth(draw, 1), &layouts, nodes as usize);
         }
         settled.translate_sequence(|_| None);
-        if !self.steps.is_empty() && self.operator().is_none() {
+        if !settled.steps.is_empty() {
             settled.workload.get_or_insert_with(WorkloadSpec::beside_steps);
         }
         if self.only.is_none() {

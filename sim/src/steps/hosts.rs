@@ -18,11 +18,11 @@ pub trait HostStage {
 }
 
 impl Interpreter {
-    /// Lets an operator's steps begin `now`, and take the time that they need. Call it before the first poll.
+    /// Lets an operator's steps begin `now` at the earliest, and take the time that they need. Call it before any poll.
     pub fn begin_for_operator(&mut self, now: Nanos) {
-        self.script.begins_at = now;
+        self.script.begins_at = self.script.begins_at.max(now);
         self.script.ends_phase = true;
-        self.idle_since = Some(now);
+        self.idle_since = Some(self.script.begins_at);
         self.heal_at = Nanos::MAX;
     }
 

@@ -21,7 +21,7 @@ use crate::history::{MS, Nanos};
 use crate::impact::StepResult;
 use crate::machine::{MachineId, PerMachine};
 use crate::plan::{Plan, Script};
-pub use crate::scenario::steps::{Act, Disruption, Operation, Setting, Watch};
+pub use crate::scenario::steps::{Act, Disruption, Operation, Setting, WRITER_PREFIX, Watch};
 use crate::scenario::steps::{Command, Condition, Variables};
 use crate::scenario::{FaultSpec, Step, spell_duration};
 
@@ -218,7 +218,8 @@ impl Interpreter {
     /// Does all that is due at `now`.
     pub fn poll(&mut self, now: Nanos, stage: &mut dyn Stage) -> Next {
         self.old_leader = self.old_leader.or_else(|| stage.leader());
-        self.ids.extend(stage.members().iter().map(|member| (member.machine, member.id)));
+        let members = stage.members();
+        self.ids.extend(members.iter().filter(|member| member.id != 0).map(|member| (member.machine, member.id)));
         let mut index = 0;
         while index < self.tasks.len() || self.next_start(now).is_some_and(|at| at <= now) {
             if let Err(why) = self.advance(index, now, stage) {

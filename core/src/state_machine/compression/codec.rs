@@ -59,7 +59,9 @@ mod tests {
     #[test]
     fn a_frame_does_not_depend_on_those_before_it() {
         let base = Vec::from_iter((0..2_000_u32).flat_map(|number| number.wrapping_mul(0x9e37_79b9).to_le_bytes()));
-        let frame = Encoder::default().compress(&base, &base).expect("it equals its dictionary");
+        // zstd ignores a dictionary that overlaps its input.
+        let value = base.clone();
+        let frame = Encoder::default().compress(&value, &base).expect("it equals its dictionary");
         for _ in 0..2 {
             assert_eq!(decompress(&frame, &base, base.len()), Some(base.clone()));
             assert_eq!(decompress(&frame, &[], base.len()), None);

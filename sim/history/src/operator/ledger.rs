@@ -201,6 +201,7 @@ impl Ledger {
         let is_copy = origin != Origin::Unknown;
         // Older or restored data may never have known the wiped disks.
         if is_copy {
+            self.promises.forget_rivals();
             self.hosts.iter_mut().for_each(|it| it.disk.last_key_before = None);
         }
         let own = &mut self.hosts[host];
@@ -263,7 +264,6 @@ impl Ledger {
         has_exited: impl Fn(MachineId) -> bool,
     ) -> Result<(), Violation> {
         let cluster = self.hosts[host].disk.number;
-        let new_keys = &keys - &self.hosts[host].disk.keys;
         let is_first = self.seen.is_disjoint(&keys);
         let founder_guard = if is_first { self.guard_of_all_founders(host, has_exited) } else { None };
         if is_first && founder_guard.is_none() && self.hosts.iter().any(|it| it.disk.members.len() > 1) {
@@ -290,8 +290,10 @@ impl Ledger {
         own.disk.predates_restore = false;
         own.disk.may_have_data = true;
         own.served_at = Some(sent_at);
+        let new_keys = &keys - &self.promises.keys(cluster);
         let read = Seen::Read { cluster, machine: host, keys, asked_at: sent_at, claim: "takes a write" };
-        self.promises.observe(now, read)?;
+        // A comparison of real servers goes on after a loss, with the keys that the disk has then.
+        self.promises.observe(now, read).inspect_err(|_| own.disk.number = self.promises.found(Origin::Unknown))?;
         // A restored etcd begins with a low term.
         let wrote = |key| Seen::Wrote { cluster, machine: host, key, sent_at, term: 0 };
         new_keys.into_iter().try_for_each(|key| self.promises.observe(now, wrote(key)))?;

@@ -11,18 +11,18 @@ mod seen;
 mod stage;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_core::NodeConfig;
 use detcd_core::accounts::prefix_range;
-use detcd_core::api::{Request, Response};
+use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, request_op, response_op};
 use detcd_sim::check::{Finding, ServerExcuse, Violation};
 use detcd_sim::finding;
 use detcd_sim::history::{MS, Nanos};
 use detcd_sim::impact::StepResult;
 use detcd_sim::machine::{MachineId, PerMachine};
-use detcd_sim::steps::{Act, Interpreter, Operation, Reply};
+use detcd_sim::steps::{Act, Interpreter, Operation, Reply, WRITER_PREFIX};
 
 pub use self::advice::Advisers;
 use self::ledger::Ledger;
@@ -30,8 +30,6 @@ pub use self::ledger::{HostFlags, Summary};
 pub use self::promises::Promises;
 pub use self::seen::{ClusterNumber, MEETING_TIME, Origin, Seen};
 
-/// The prefix of the writer's keys.
-const PREFIX: &str = "writer/";
 /// How long a step waits for a member, and how long the members then have to serve.
 const WAIT_MAX: Nanos = 15_000 * MS;
 const SETTLE_MAX: Nanos = 30_000 * MS;
@@ -72,6 +70,8 @@ pub trait Hosts {
     async fn back_up(&self, host: MachineId) -> bool;
     /// Restores the backup on an empty disk.
     async fn restore(&self, host: MachineId, flags: &HostFlags) -> Result<(), String>;
+    /// Returns whether a member has a quota that the steps may reach.
+    fn has_quota(&self) -> bool;
     /// Returns a host's peer URL.
     fn peer_url(&self, host: MachineId) -> String;
     /// Makes one attempt at a request.
@@ -87,7 +87,7 @@ pub struct Operator<H: Hosts> {
     /// The last image of each host.
     images: RefCell<BTreeMap<MachineId, (H::Image, Origin)>>,
     backup: Cell<Option<Origin>>,
-    /// The member ID in the last response of each host.
+    /// The member ID in the last response of each host, or 0.
     ids: RefCell<PerMachine<u64>>,
     last_key: Cell<u64>,
 }
@@ -114,23 +114,13 @@ impl<H: Hosts> Operator<H> {
     async fn write_once(&self, host: MachineId) -> Option<Result<(), Violation>> {
         let start = self.ledger.borrow().start_of(host)?;
         let sent_at = self.hosts.now();
-        self.last_key.update(|key| key + 1);
-        let put = pb::PutRequest { key: format!("{PREFIX}{}", self.last_key.get()).into(), ..Default::default() };
-        let (key, range_end) = prefix_range(PREFIX.into());
-        let all = pb::RangeRequest { key, range_end, keys_only: true, ..Default::default() };
-        let ops = [request_op::Request::RequestPut(put), request_op::Request::RequestRange(all)];
-        let success = ops.map(|request| pb::RequestOp { request: Some(request) }).into();
-        let txn = Request::Txn(pb::TxnRequest { success, ..Default::default() });
-        let Response::Txn(mut txn) = self.hosts.call(host, txn).await.ok()? else { return None };
-        let response_op::Response::ResponseRange(range) = txn.responses.pop()?.response? else { return None };
-        let keys =
-            range.kvs.iter().filter_map(|kv| str::from_utf8(&kv.key[PREFIX.len()..]).ok()?.parse().ok()).collect();
+        let (header, keys) = self.put_and_list(host).await?;
         // The operator may have changed the disk meanwhile.
         if self.ledger.borrow().start_of(host) != Some(start) {
             return None;
         }
-        self.ids.borrow_mut()[host] = txn.header?.member_id;
-        self.ledger.borrow_mut().named_cluster(host, txn.header?.cluster_id);
+        self.ids.borrow_mut()[host] = header.member_id;
+        self.ledger.borrow_mut().named_cluster(host, header.cluster_id);
         let has_exited = |other| self.hosts.has_exited(other);
         let judged = self.ledger.borrow_mut().served(host, sent_at, self.hosts.now(), keys, has_exited);
         if judged.is_ok()
@@ -139,6 +129,31 @@ impl<H: Hosts> Operator<H> {
             self.ledger.borrow_mut().listed(host, start, sent_at, members.into_iter().map(|(it, _)| it).collect());
         }
         Some(judged)
+    }
+
+    /// Puts a new key, and returns all of the writer's keys. A member that has reached its quota only lists them.
+    async fn put_and_list(&self, host: MachineId) -> Option<(pb::ResponseHeader, BTreeSet<u64>)> {
+        self.last_key.update(|key| key + 1);
+        let key = format!("{WRITER_PREFIX}{}", self.last_key.get()).into();
+        let put = pb::PutRequest { key, ..Default::default() };
+        let (key, range_end) = prefix_range(WRITER_PREFIX.into());
+        let all = pb::RangeRequest { key, range_end, keys_only: true, ..Default::default() };
+        let ops = [request_op::Request::RequestPut(put), request_op::Request::RequestRange(all.clone())];
+        let success = ops.map(|request| pb::RequestOp { request: Some(request) }).into();
+        let mut reply = self.hosts.call(host, Request::Txn(pb::TxnRequest { success, ..Default::default() })).await;
+        if self.hosts.has_quota() && reply.as_ref().is_err_and(|error| error == Status::NoSpace.message()) {
+            reply = self.hosts.call(host, Request::Range(all)).await;
+        }
+        let (header, range) = match reply.ok()? {
+            Response::Txn(mut txn) => match txn.responses.pop()?.response? {
+                response_op::Response::ResponseRange(range) => (txn.header, range),
+                _ => return None,
+            },
+            Response::Range(range) if range.count > 0 => (range.header, range),
+            _ => return None,
+        };
+        let number = |key: &[u8]| str::from_utf8(&key[WRITER_PREFIX.len()..]).ok()?.parse().ok();
+        Some((header.unwrap_or_default(), range.kvs.iter().filter_map(|kv| number(&kv.key)).collect()))
     }
 
     /// Returns the hosts and the IDs that a member lists.
@@ -234,12 +249,7 @@ impl<H: Hosts> Operator<H> {
                 let restored = self.hosts.restore(host, &flags).await;
                 restored.map_err(|why| self.broken(finding!("`{operation}`: {why}").about(host)))?;
             }
-            Act::Force => {
-                self.restart(host, true).await;
-                let since = self.hosts.now();
-                self.wait(WAIT_MAX, || self.hosts.has_exited(host) || self.ledger.borrow().serves(host, since)).await;
-                self.restart(host, false).await;
-            }
+            Act::Force => return Ok(self.force_new_cluster(host).await),
             Act::Add | Act::Remove => return Ok(self.change_members(host, act == Act::Add).await),
             Act::Wait | Act::Expect => unreachable!("these are translated into conditions"),
         }
@@ -258,6 +268,16 @@ impl<H: Hosts> Operator<H> {
         self.stop(host, Act::Stop).await;
         self.ledger.borrow_mut().started(host, self.hosts.now(), forces);
         self.hosts.start(host, &HostFlags { forces, ..self.ledger.borrow().flags(host) });
+    }
+
+    async fn force_new_cluster(&self, host: MachineId) -> Result<(), String> {
+        self.restart(host, true).await;
+        let since = self.hosts.now();
+        let serves = || self.ledger.borrow().serves(host, since);
+        self.wait(WAIT_MAX, || self.hosts.has_exited(host) || serves()).await;
+        let has_served = serves();
+        self.restart(host, false).await;
+        if has_served && self.wait_for(host, WAIT_MAX).await { Ok(()) } else { Err("it takes no write".into()) }
     }
 
     fn image(&self, host: MachineId) -> (H::Image, Origin) {

@@ -106,6 +106,7 @@ impl Command {
         match verb.to_ascii_lowercase().as_str() {
             "txn" => keys::txn(rest, variables).map(|txn| Command::Send(Request::Txn(txn))),
             "start" => start(rest),
+            "snapshot" => Err("use the steps `backup` and `restore`".into()),
             "restart" if rest.iter().any(|word| *word == "with" || word.contains('=')) => {
                 Err("to change a knob or a flag, use `stop`, and then `start … with`".into())
             }
@@ -155,12 +156,12 @@ impl Command {
         )
     }
 
-    /// Returns whether it is an operator's request that changes the members, the leader, the alarms or the history.
+    /// Returns whether it is an operator's change of the hosts, members, leader, alarms or history.
     pub fn changes_cluster(&self) -> bool {
-        use Command::{About, Add, Disarm, Send, SendToAll};
+        use Command::{About, Add, Disarm, Host, Send, SendToAll};
         match self {
             Send(request) | SendToAll(request) => matches!(request, Request::Compact(_) | Request::Defragment(_)),
-            _ => matches!(self, About(..) | Add { .. } | Disarm),
+            _ => matches!(self, About(..) | Add { .. } | Disarm | Host(_)),
         }
     }
 

@@ -5,9 +5,9 @@ use std::fmt;
 use detcd_core::api::Request;
 use serde::{Deserialize, Serialize};
 
-use super::Step;
 use super::command::{Command, place};
 use super::words::{choice, unknown};
+use super::{Step, keys};
 use crate::history::Nanos;
 use crate::machine::MachineId;
 use crate::scenario::section::{Value, choices};
@@ -51,6 +51,9 @@ choices! {
 
 /// The acts that are no fault, request or `start`. Each is the verb of its step.
 pub(super) const OWN_VERBS: [Act; 6] = [Act::Image, Act::RollBack, Act::Copy, Act::Backup, Act::Restore, Act::Force];
+
+/// The prefix of the keys that an operator's writer puts.
+pub const WRITER_PREFIX: &str = "writer/";
 
 const FLAGS: [&str; 4] = ["--initial-cluster", "--initial-cluster-state", "--initial-cluster-token", "--auto-replace"];
 
@@ -120,7 +123,8 @@ impl fmt::Display for Operation {
 impl Step {
     /// Returns the step that does `operation`, and accepts it if that is not possible.
     pub(crate) fn attempting(operation: &Operation) -> Step {
-        let may_fail = [Act::RollBack, Act::Backup, Act::Restore, Act::Add, Act::Remove].contains(&operation.act);
+        use Act::{Add, Backup, Force, Remove, Restore, RollBack};
+        let may_fail = [RollBack, Backup, Restore, Force, Add, Remove].contains(&operation.act);
         Step { expect: may_fail.then(|| "any".into()), ..Step::doing(operation.to_string()) }
     }
 
@@ -139,6 +143,8 @@ impl Setting {
     /// Parses a word, unless it is none of these flags.
     pub(super) fn parse(word: &str) -> Option<Result<Setting, String>> {
         Some(match word.split_once('=').unwrap_or((word, "")) {
+            (flag, "") if FLAGS[..3].contains(&flag) => Err(format!("expected `{flag}=VALUE`")),
+            ("--force-new-cluster", _) => Err("to force a new cluster, use the step `force`".into()),
             ("--initial-cluster", hosts) => hosts.split(',').map(host).collect::<Result<_, _>>().map(Setting::List),
             ("--initial-cluster-state", state) => {
                 choice("state", state, &["new", "existing"]).map(|index| Setting::Joins(index == 1))
@@ -221,6 +227,9 @@ impl Command {
             Command::Add { machine, .. } => HostCommand::new(Act::Add, FaultTarget::one_of(Group::Machine(machine))),
             Command::About(place, Request::MemberRemove(_)) => HostCommand::new(Act::Remove, place),
             Command::About(_, Request::Alarm(_)) => return unsupported("`alarm raise`"),
+            Command::Send(request) if keys::deletes_under(&request, WRITER_PREFIX) => {
+                return unsupported(&format!("a deletion of the writer's keys, under `{WRITER_PREFIX}`,"));
+            }
             Command::Heal(_) => return unsupported("`heal`"),
             Command::Rate(_) => return unsupported("`rate`"),
             Command::Watch(_) => return unsupported("`watch`"),

@@ -7,7 +7,9 @@
 //! ```
 
 use bytes::Bytes;
+use detcd_core::KeyRange;
 use detcd_core::accounts::prefix_range;
+use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::compare::TargetUnion;
 use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op};
 
@@ -106,6 +108,27 @@ pub(super) fn put_sizes(txn: &pb::TxnRequest) -> Vec<u64> {
         _ => Vec::new(),
     };
     txn.success.iter().chain(&txn.failure).flat_map(sizes).collect()
+}
+
+/// Returns whether a request may delete a key that begins with `prefix`.
+pub(super) fn deletes_under(request: &Request, prefix: &str) -> bool {
+    let overlaps = |delete: &pb::DeleteRangeRequest| {
+        delete.key.starts_with(prefix.as_bytes())
+            || KeyRange::new(&delete.key, &delete.range_end).contains(format!("{prefix}0").as_bytes())
+    };
+    let mut ops = match request {
+        Request::DeleteRange(delete) => return overlaps(delete),
+        Request::Txn(txn) => Vec::from_iter(txn.success.iter().chain(&txn.failure)),
+        _ => return false,
+    };
+    while let Some(op) = ops.pop() {
+        match &op.request {
+            Some(Op::RequestDeleteRange(delete)) if overlaps(delete) => return true,
+            Some(Op::RequestTxn(txn)) => ops.extend(txn.success.iter().chain(&txn.failure)),
+            _ => {}
+        }
+    }
+    false
 }
 
 struct TxnParser<'a> {

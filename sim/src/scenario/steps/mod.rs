@@ -17,7 +17,7 @@ pub(crate) use self::command::{Command, Condition, RESTART_MS, health_check};
 pub use self::disruption::Disruption;
 pub(crate) use self::hosts::HostCommand;
 pub(super) use self::hosts::host;
-pub use self::hosts::{Act, Operation, Setting};
+pub use self::hosts::{Act, Operation, Setting, WRITER_PREFIX};
 pub use self::spell::{Speller, spell_duration};
 pub(crate) use self::words::Variables;
 use super::{FaultTarget, Scenario};

@@ -42,6 +42,7 @@ pub(super) struct Processes {
     /// The flags that no step sets, and the knobs that they stand for.
     flags: Vec<Vec<String>>,
     planned: PerMachine<NodeConfig>,
+    has_quota: bool,
     pub results: RefCell<Vec<StepResult>>,
     cluster: RefCell<Cluster>,
     services: RefCell<PerMachine<Service>>,
@@ -70,6 +71,7 @@ impl Processes {
             services: PerMachine::new(flags.len(), |_| Service::default()).into(),
             flags: flags.clone(),
             planned: plan.nodes.clone(),
+            has_quota: plan.has_quota(),
             results: RefCell::default(),
             began: Instant::now(),
             error: RefCell::default(),
@@ -252,6 +254,10 @@ impl Hosts for Processes {
         let program = if self.is_detcd { &self.program } else { Path::new("etcdutl") };
         let command = if self.is_detcd { "restore" } else { "snapshot restore" };
         self.run_on_backup(program, command, self.identity(host, flags)).await
+    }
+
+    fn has_quota(&self) -> bool {
+        self.has_quota
     }
 
     fn peer_url(&self, host: MachineId) -> String {

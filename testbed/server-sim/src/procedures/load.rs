@@ -53,10 +53,12 @@ impl Operator {
 
     /// Probes a member, as an orchestrator does.
     pub(super) async fn monitor(self: Rc<Self>, machine: MachineId, service: Rc<Service>) {
+        let excluded = if self.world.plan.has_quota() { "&exclude=NOSPACE" } else { "" };
+        let path = format!("/health?serializable=true{excluded}");
         while !service.is_stopped.get() {
             if let Ok(mut session) = self.connect(machine).await
                 && self.inspect(&mut session).await.is_ok()
-                && let Some((status, body)) = probes::get(&self.clients, machine, "/health?serializable=true").await
+                && let Some((status, body)) = probes::get(&self.clients, machine, &path).await
             {
                 let health = if status == StatusCode::OK { Ok(()) } else { Err(body.trim().into()) };
                 self.report(Seen::Probed { machine, health });

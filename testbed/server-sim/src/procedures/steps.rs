@@ -152,6 +152,10 @@ impl Hosts for Simulated {
         }
     }
 
+    fn has_quota(&self) -> bool {
+        self.operator.world.plan.has_quota()
+    }
+
     fn peer_url(&self, host: MachineId) -> String {
         peer_url(&self.operator.world, host)
     }
