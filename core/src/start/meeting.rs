@@ -44,8 +44,11 @@ fn is_claimed(own: &Report, other: &Report) -> bool {
     // The address alone may have been reused.
     let is_twin = |it: &&Listed| it.peer_urls == local.peer_urls && (it.name == local.name || it.id == local.id);
     let Some(twin) = voters().find(is_twin) else { return false };
+    // A volume that was moved to another host has taken this member's ID with it.
+    let has_id_of =
+        |it: &Listed, voter: &Listed| it.id == voter.id && (it.id != local.id || it.directory == voter.directory);
     let is_bound_here = |voter: &Listed| {
-        own.members.iter().any(|it| it.directory != 0 && (it.id == voter.id || it.peer_urls == voter.peer_urls))
+        own.members.iter().any(|it| it.directory != 0 && (has_id_of(it, voter) || it.peer_urls == voter.peer_urls))
     };
     let unknown = voters().filter(|voter| voter.id != twin.id && !is_bound_here(voter));
     twin.directory != local.directory

@@ -317,6 +317,19 @@ fn only_a_quorum_that_its_cluster_never_bound_stops_a_member() {
 }
 
 #[test]
+fn a_sole_founder_stops_although_its_former_volume_runs_on_another_host() {
+    let sole = Listed { directory: 7, ..listed(1, true) };
+    let own = Report { cluster: OTHER, from: OWN, members: vec![sole], ..started() };
+    let meeting = |directory| {
+        let moved = Listed { id: OWN, directory, ..listed(3, true) };
+        let members = vec![Listed { id: ADDED, ..listed(1, true) }, listed(2, true), moved];
+        meet(&own, &Report { members, ..started() })
+    };
+    assert_eq!(meeting(101), Some(Meeting::Displaced));
+    assert_eq!(meeting(7), Some(Meeting::TwoHistories));
+}
+
+#[test]
 fn a_member_is_not_stopped_while_a_quorum_of_its_voters_is_unknown_to_the_other_cluster() {
     let meeting = |ids: &[u64], learner: u64, has_started: bool| {
         // The token differs, and with it all IDs. The names are the same.
