@@ -205,7 +205,7 @@ impl Plan {
         let prng = Prng::new(scenario.only.as_ref().map_or(seed, |only| only.seed));
         let settled = scenario.settled(seed);
         let Scenario { nodes, network, disk, clock, knobs, workload: load, faults: specs, members, users, .. } =
-            settled;
+            settled.clone();
         let network = network.unwrap_or_default();
         let disk = disk.unwrap_or_default();
         let clock = clock.unwrap_or_default();
@@ -225,7 +225,7 @@ impl Plan {
         let clock_ppm: PerMachine<u64> = (0..nodes + joins).map(|node| clock_rate(prng, &clock, node)).collect();
         let skew_ppm = clock_ppm.iter().map(|rate_ppm| rate_ppm.abs_diff(1_000_000)).max().unwrap_or(0);
         let mut workload = Workload::draw(prng, load, &configs[MachineId::at(0)], skew_ppm);
-        let script = Script::draw(prng, scenario, begin, &configs[MachineId::at(0)], workload.ops_per_second);
+        let script = Script::draw(prng, &settled, begin, &configs[MachineId::at(0)], workload.ops_per_second);
         workload.quota_bytes = small_quota_bytes(configs.iter().chain(&script.configs));
         workload.ops_per_second = script.rate_max();
         let mut faults = faults::draw(prng, &specs, begin, heal_at);

@@ -176,6 +176,7 @@ fn written_and_drawn_sequences_keep_their_promises() {
             let report = detcd_server_sim::run(&scenario, seed, &RunOptions::default(), None);
             assert!(report.verdict == Verdict::Ok && report.ops > 10, "{}:{seed}: {:?}", scenario.name, report.verdict);
             assert!(report.shortfalls.is_empty(), "{}:{seed}: {:?}", scenario.name, report.shortfalls);
+            assert!(!report.impact.steps.is_empty(), "{}:{seed} takes no steps", scenario.name);
         }
     }
 }
