@@ -247,7 +247,9 @@ pub fn parse(file_name: &str, text: &str) -> Result<Source, UsageError> {
     runnable(file_name, parse_any_level(file_name, text)?)
 }
 
-fn parse_any_level(file_name: &str, text: &str) -> Result<Source, UsageError> {
+/// Parses a scenario like [`parse`], even if another program must run it.
+#[doc(hidden)]
+pub fn parse_any_level(file_name: &str, text: &str) -> Result<Source, UsageError> {
     let scenario = Scenario::parse_with_all_errors(file_name, text)
         .map_err(|errors| UsageError(Vec::from_iter(errors.iter().map(ToString::to_string)).join("\n")))?;
     Ok(Source { scenario, toml: text.to_string() })

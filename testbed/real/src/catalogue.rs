@@ -50,7 +50,7 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
     let is_wipe = |kind| kind == FaultKind::Wipe;
     if source.scenario.level() == Level::Core && source.scenario.first_step_with(is_wipe).is_some() {
         // On whole servers, that is an operator's step.
-        catalogue::parse(argument, &format!("{}\n[server]", source.toml))
+        catalogue::parse_any_level(argument, &format!("{}\n[server]", source.toml))
     } else if source.scenario.has_operator_steps() || source.scenario.level() == Level::Core {
         Ok(source)
     } else {

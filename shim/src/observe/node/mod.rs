@@ -283,14 +283,16 @@ impl NodeObserver {
             );
         }
         // Term 1 has no leader. A later one shows that there was an election before this start.
-        // So does a member list that has yet to arrive, because a joining member gets it from the leader.
-        let has_had_leader = self.cluster.has_seen_leader() || term.0 > 1 || step.view.members().next().is_none();
+        // So does an empty store, because a member that joins or replaces its directory gets its data from the leader.
+        let is_empty = step.view.applied().0 == 0;
+        let has_had_leader = self.cluster.has_seen_leader() || term.0 > 1 || is_empty;
         let has_lost_leader = leader == NodeId(0) && has_had_leader && phase.takes_part();
         if let Some(took) = self.leaderless.check(has_lost_leader, step.began) {
             let impasse = if phase == Phase::Repairing { Impasse::Unrepaired } else { Impasse::NoLeader };
             tracing::warn!(
                 ?took,
                 term = term.0,
+                hint = is_empty.then_some("if the other members have a leader, remove this member and add it again"),
                 "next-step" = impasse.advice(),
                 "no leader; writes and linearizable reads fail"
             );

@@ -124,7 +124,7 @@ fn steps_grow_a_cluster_and_fill_its_quota_and_one_that_fails_is_reported_with_i
     assert!(run["detail"].as_str().is_some_and(|it| it.starts_with("line 10: `get a")), "{run}");
 
     let refused =
-        real(directory.path(), &launch::detcd(), "nodes = 3\nsteps = ['wipe m1']").output().expect("it starts");
+        real(directory.path(), &launch::detcd(), "nodes = 3\nsteps = ['rot m1']").output().expect("it starts");
     let message = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.stdout.is_empty() && message.contains("t.toml:5: real processes do not support"), "{message}");
 }
