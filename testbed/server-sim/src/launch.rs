@@ -53,7 +53,8 @@ pub(crate) async fn run_command(
 async fn run_for_output(world: &Arc<World>, machine: MachineId, arguments: Vec<String>) -> (Exit, String) {
     let process = Process::start(world, machine);
     world.emit(Event::Started(machine, arguments.clone()));
-    let ((signals, mut received), (exited, mut exit)) = (mpsc::unbounded_channel(), oneshot::channel());
+    let (signals, mut received) = mpsc::unbounded_channel();
+    let (exited, mut exit) = oneshot::channel();
     world.lock().machines[machine].signals = Some(signals);
     world.lock().machines[machine].signalled_at = None;
     let own = Arc::clone(&process);

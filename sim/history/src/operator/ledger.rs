@@ -292,7 +292,7 @@ impl Ledger {
         own.served_at = Some(sent_at);
         let new_keys = &keys - &self.promises.keys(cluster);
         let read = Seen::Read { cluster, machine: host, keys, asked_at: sent_at, claim: "takes a write" };
-        // A comparison of real servers goes on after a loss, with the keys that the disk has then.
+        // On real servers, the run continues after a loss. The disk then promises only its remaining keys.
         self.promises.observe(now, read).inspect_err(|_| own.disk.number = self.promises.found(Origin::Unknown))?;
         // A restored etcd begins with a low term.
         let wrote = |key| Seen::Wrote { cluster, machine: host, key, sent_at, term: 0 };
