@@ -40,6 +40,9 @@ detcd_core::marks! {
         /// disks, or all were emptied. A displaced founder does not count, nor does an image of a removed member beside
         /// another history.
         NoQuorum = "procedures: excused without a quorum",
+        /// An emptied member does not count as empty if it has written a WAL, and exited. It may have bootstrapped
+        /// just before a peer with data told it that it had lost its own.
+        ExitedFounder = "procedures: excused for a founder that exited",
         /// `detcd verify` may take two directories for different histories although clients have seen no difference.
         VerifyRefuses = "procedures: excused a refused directory",
         /// The operator may have to force a serving cluster if its quorum needed the members that served nobody.

@@ -320,6 +320,13 @@ impl Ledger {
         guards.collect::<Option<Vec<MachineId>>>()?.first().copied()
     }
 
+    /// Notes that a member has exited, and left a WAL. An emptied disk is then no longer empty.
+    pub fn exited_with_wal(&mut self, host: MachineId) {
+        if !std::mem::replace(&mut self.hosts[host].disk.may_have_data, true) {
+            self.excuse(ServerExcuse::ExitedFounder);
+        }
+    }
+
     pub fn why_somebody_must_serve(&self) -> Option<&'static str> {
         let is_fresh = |it: &Host| {
             let flags = &it.started_with;

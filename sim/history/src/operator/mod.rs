@@ -62,6 +62,8 @@ pub trait Hosts {
     fn leader(&self) -> Option<MachineId>;
     /// Returns whether the member of a started service has exited since then.
     fn has_exited(&self, host: MachineId) -> bool;
+    /// Returns whether a disk has a WAL segment.
+    fn has_wal(&self, host: MachineId) -> bool;
     /// Copies a disk.
     fn image(&self, host: MachineId) -> Self::Image;
     /// Replaces or empties the disk of a stopped service.
@@ -192,6 +194,11 @@ impl<H: Hosts> Operator<H> {
         let summary = || self.ledger.borrow().summary(since);
         self.wait(SETTLE_MAX - MEETING_TIME, || summary().missing == Some(0)).await;
         if summary().serving.is_empty() {
+            for host in MachineId::first(self.count) {
+                if self.hosts.has_exited(host) && self.hosts.has_wal(host) {
+                    self.ledger.borrow_mut().exited_with_wal(host);
+                }
+            }
             if let Some(why) = self.ledger.borrow().why_somebody_must_serve() {
                 return Err(self.broken(finding!("no member takes a write, although {why}")));
             }

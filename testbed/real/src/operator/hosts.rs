@@ -227,6 +227,11 @@ impl Hosts for Processes {
         self.services.borrow()[host].exited_at.is_some()
     }
 
+    fn has_wal(&self, host: MachineId) -> bool {
+        let files = fs::read_dir(self.data_dir(host).join("member/wal"));
+        files.into_iter().flatten().flatten().any(|file| file.path().extension().is_some_and(|it| it == "wal"))
+    }
+
     fn image(&self, host: MachineId) -> PathBuf {
         let running = self.is_running(host).then_some(host.place());
         let cluster = self.cluster.borrow();

@@ -131,6 +131,10 @@ impl Hosts for Simulated {
         self.operator.service(host).count_exits("") > 0
     }
 
+    fn has_wal(&self, host: MachineId) -> bool {
+        self.operator.world.lock().machines[host].volume.drive.disk.files().any(|file| file.ends_with(".wal"))
+    }
+
     fn image(&self, host: MachineId) -> Disk {
         self.operator.world.lock().machines[host].volume.drive.disk.clone()
     }
