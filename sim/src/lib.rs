@@ -14,7 +14,7 @@
 //!     steps = ["put a 1", "kill leader", { until = "get a", expect = "a=1" }]
 //! "#;
 //! let scenario = Scenario::parse("failover.toml", text)?;
-//! let report = detcd_sim::run(&scenario, 7, &RunOptions::default(), None);
+//! let report = detcd_sim::run(&scenario, 7, &RunOptions::default());
 //! assert_eq!(report.verdict, Verdict::Ok);
 //! # Ok::<(), detcd_sim::scenario::ScenarioError>(())
 //! ```

@@ -41,7 +41,7 @@ detcd_core::marks! {
         /// another history.
         NoQuorum = "procedures: excused without a quorum",
         /// An emptied member does not count as empty if it has written a WAL, and exited. It may have bootstrapped
-        /// just before a peer with data told it that it had lost its own.
+        /// just before it met a peer with the data that it had lost.
         ExitedFounder = "procedures: excused for a founder that exited",
         /// `detcd verify` may take two directories for different histories although clients have seen no difference.
         VerifyRefuses = "procedures: excused a refused directory",

@@ -195,7 +195,8 @@ impl<H: Hosts> Operator<H> {
         self.wait(SETTLE_MAX - MEETING_TIME, || summary().missing == Some(0)).await;
         if summary().serving.is_empty() {
             for host in MachineId::first(self.count) {
-                if self.hosts.has_exited(host) && self.hosts.has_wal(host) {
+                let is_started = self.ledger.borrow().start_of(host).is_some();
+                if is_started && self.hosts.has_exited(host) && self.hosts.has_wal(host) {
                     self.ledger.borrow_mut().exited_with_wal(host);
                 }
             }
