@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use super::operator::Layout;
 use super::section::Value;
 pub use super::steps::{Act, Setting};
 use super::steps::{Operation, host, spell_duration};
