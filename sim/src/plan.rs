@@ -9,6 +9,8 @@ mod script;
 mod short_runs;
 mod swarm;
 
+pub(crate) use rollout::USERS_SINCE;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -23,15 +23,13 @@ use super::{Source, Standalone, Violation};
 use crate::history::{MS, Nanos};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Conditions, IoEvent, KernelEvent, Observation, Observed, PeerFrame};
+use crate::plan::USERS_SINCE;
 use crate::sorted::SortedMap;
 
 const NAME: &str = "answers";
 
 /// Both ends give up a snapshot transfer that has been silent for this many election timeouts.
 const SNAPSHOT_ELECTION_TIMEOUTS: u64 = 4;
-
-/// The cluster version for which a change of users, roles or auth waits.
-const AUTH_SINCE: u64 = 4;
 
 /// The longest chain of messages for one request: three ReadIndex rounds of a follower (the one in flight, one for a
 /// token, and its own), each of which waits for a round of the leader, and the notice of a commit.
@@ -222,7 +220,7 @@ impl AnswersCheck {
         let member = &mut self.members[machine];
         match event {
             IoEvent::Called { caller, request, .. }
-                if cluster[machine].status.version < AUTH_SINCE
+                if cluster[machine].status.version < USERS_SINCE
                     && entry_of(request, caller).is_some_and(|entry| entry.auth.is_some()) =>
             {
                 self.excuses.count(Excuse::AwaitsVersion)

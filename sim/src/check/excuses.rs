@@ -195,9 +195,13 @@ excuses! {
     Skips LeadershipHandedBack = "timers: handed back",
     /// A change of users, roles or auth waits for cluster version 4, so `answers` does not judge it before then.
     Skips AwaitsVersion = "answers: cluster version",
-    /// A member may upload entries again if a segment that begins at or before them was lost. It continues from the
-    /// last segment before the hole.
+    /// A member may upload entries again if a segment that begins at or before them was lost, and was not replaced
+    /// before the member started. It continues from the last segment before the hole.
     Excuses UploadAfterHole = "archive: upload after a hole",
+    /// A member need not close a gap if all bases before it were lost, because no restore could use those entries.
+    Excuses GapWithoutBase = "archive: gap without a base",
+    /// A member of the previous release may exceed its memory limit while it installs a snapshot.
+    Excuses StoresOfPreviousRelease = "alarms: previous release",
 
     @retired
     TimeoutAtDeadline = "requests: timeout",

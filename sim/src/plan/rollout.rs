@@ -8,7 +8,7 @@ use crate::prng::{Choice, Prng, nth, permille};
 use crate::scenario::{MemberSpec, ReleaseSpec};
 
 /// The first cluster version that has users.
-const USERS_SINCE: u64 = 4;
+pub(crate) const USERS_SINCE: u64 = 4;
 
 /// The late start and the upgrades of the initial members.
 #[derive(Clone, Copy, Debug, Default)]

@@ -461,8 +461,10 @@ impl ModelChecker for AlarmsCheck {
     fn interest(&self) -> Interest {
         let stores = Interest::OPERATIONS.and(Interest::CHANGES);
         match (&self.resources, &self.quota_use) {
-            (Some(_), _) => {
-                stores.and(Interest::CALLS).and(Interest::DISKS).with(&[Detail::ForwardReply, Detail::StepEnd])
+            (Some(resources), _) => {
+                let steps = stores.and(Interest::CALLS).and(Interest::DISKS);
+                let steps = steps.with(&[Detail::ForwardReply, Detail::StepEnd]);
+                if resources.has_previous_release { steps.with(&[Detail::Output]) } else { steps }
             }
             (None, quota) if quota.is_some() || self.is_simulated => stores,
             (None, _) => Interest::OPERATIONS,

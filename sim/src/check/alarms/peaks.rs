@@ -10,7 +10,7 @@ use detcd_core::snapshot::CHECKPOINT_DIR;
 use detcd_core::{DiskAction, Note, Readiness, StoreView};
 
 use crate::check::cluster_model::MemberModel;
-use crate::check::{Finding, Topic};
+use crate::check::{Excuse, Excuses, Finding, Topic};
 
 const SMALL_STORE_PERCENT: u64 = 5;
 
@@ -29,6 +29,8 @@ pub(super) struct Peaks {
     last: Option<Measured>,
     /// The measurements that count for the newest checkpoint file, unless it was begun before the first one.
     during_file: Option<Measured>,
+    /// Whether the member may run the previous release, because the kernel has shown no step of this incarnation.
+    pub may_be_previous: bool,
 }
 
 impl Peaks {
@@ -46,7 +48,13 @@ impl Peaks {
         }
     }
 
-    pub fn stepped(&mut self, member: &MemberModel, notes: &[Note], view: &StoreView) -> Result<(), Finding> {
+    pub fn stepped(
+        &mut self,
+        member: &MemberModel,
+        notes: &[Note],
+        view: &StoreView,
+        excuses: &mut Excuses,
+    ) -> Result<(), Finding> {
         if view.is_unloaded() && !member.is_installing {
             return Err(finding!("has dropped its store, but installs no snapshot").about(Topic::Snapshots));
         }
@@ -61,6 +69,10 @@ impl Peaks {
             && old_bytes * 100 >= limit_bytes_max * SMALL_STORE_PERCENT
             && old_bytes + new_bytes > limit_bytes_max
         {
+            if self.may_be_previous {
+                excuses.count(Excuse::StoresOfPreviousRelease);
+                return Ok(());
+            }
             return Err(finding!(
                 "holds stores of {old_bytes} and {new_bytes} bytes at once, under a memory limit of {limit_bytes_max}"
             )

@@ -21,7 +21,7 @@ use crate::check::cluster_model::{ClusterModel, MemberModel};
 use crate::check::{CheckConfig, Excuse, Excuses, Finding, Source};
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{IoEvent, Observation, Observed};
+use crate::observe::{IoEvent, KernelEvent, Observation, Observed};
 use crate::sorted::SortedMap;
 
 const LOW_PERCENT: u64 = 90;
@@ -70,6 +70,7 @@ impl Member {
 #[derive(Debug)]
 pub(super) struct Resources {
     has_low_memory: bool,
+    pub has_previous_release: bool,
     members: PerMachine<Member>,
     /// Whether each member has been low on memory in any incarnation.
     has_been_low: PerMachine<bool>,
@@ -85,6 +86,7 @@ impl Resources {
         let machines = config.members.count();
         Resources {
             has_low_memory: config.has_low_memory,
+            has_previous_release: config.simulation.has_previous_release,
             members: PerMachine::new(machines, |_| Member::default()),
             has_been_low: PerMachine::new(machines, |_| false),
             may_raise: PerMachine::new(machines, |_| config.simulation.has_previous_release),
@@ -98,7 +100,7 @@ impl Resources {
             Observation::Stepped { machine, view, notes, .. } => {
                 let checked = self.disk_space.stepped(seen.at, machine, &cluster[machine], view);
                 let peaks = &mut self.members[machine].peaks;
-                let checked = checked.and_then(|()| peaks.stepped(&cluster[machine], notes.with_rare(), view));
+                let checked = checked.and_then(|()| peaks.stepped(&cluster[machine], notes.with_rare(), view, excuses));
                 let checked = checked.and_then(|()| self.members[machine].check_shortage(notes.with_rare()));
                 (machine, checked.and_then(|()| self.stepped(machine, cluster, view)))
             }
@@ -111,7 +113,12 @@ impl Resources {
                 return Ok(());
             }
             Observation::Opened { machine } => {
+                self.members[machine].peaks.may_be_previous = self.has_previous_release;
                 self.disk_space.opened(seen.at, machine);
+                return Ok(());
+            }
+            Observation::Kernel(KernelEvent::Output(step)) => {
+                self.members[step.machine].peaks.may_be_previous = false;
                 return Ok(());
             }
             _ => return Ok(()),

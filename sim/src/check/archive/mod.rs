@@ -248,7 +248,7 @@ impl Archived {
         };
         self.changes += 1;
         match below(nth(now, self.changes), 1 + objects.len() as u64 / 32) {
-            0 => self.check_history(now, history, false),
+            0 => self.check_history(now, objects, history, false),
             _ => Ok(()),
         }
     }
@@ -302,12 +302,15 @@ impl Archived {
             had && self.stored_at[*other] < process.started_at && history_of(other) == history_of(name)
         };
         let Some(other) = objects.keys().find(had_first) else { return Ok(()) };
-        let is_earlier_hole = |lost: &String| {
-            matches!(Object::parse(lost), Some(Object::Segment(had)) if had.start() <= entries.start())
-                && !objects.contains_key(lost)
-                && history_of(lost) == history_of(name)
+        let segment = |other: &String| match Object::parse(other) {
+            Some(Object::Segment(had)) if history_of(other) == history_of(name) => Some(had),
+            _ => None,
         };
-        if self.lossless.keys().any(is_earlier_hole) {
+        let from_before_start = objects.keys().filter(|other| self.stored_at[*other] < process.started_at);
+        let kept = Vec::from_iter(from_before_start.filter_map(segment));
+        let is_kept = |index| kept.iter().any(|had| had.contains(&LogIndex(index)));
+        let mut lost = self.lossless.keys().filter(|other| !objects.contains_key(*other)).filter_map(segment);
+        if lost.any(|had| had.start() <= entries.start() && !(had.start().0..=had.end().0).all(is_kept)) {
             self.excuses.count(Excuse::UploadAfterHole);
             return Ok(());
         }

@@ -12,8 +12,9 @@ use detcd_core::types::{ClusterId, LogIndex, NodeId, Revision};
 use detcd_core::{NodeConfig, StoreView};
 
 use super::listings::check_short_listings;
+use super::names::{Object, history_of};
 use super::times::Times;
-use super::{Archived, Expected, Store};
+use super::{Archived, Store};
 use crate::check::{Excuse, Finding, Source};
 use crate::history::Nanos;
 use crate::key_file::{KEYS, key_bytes};
@@ -74,7 +75,7 @@ impl Archived {
 
     pub(super) fn check_end(&mut self, now: Nanos, objects: &Store, index: Option<LogIndex>) -> Result<(), Finding> {
         let histories: BTreeSet<History> = self.histories.keys().copied().chain(objects.histories()).collect();
-        histories.iter().try_for_each(|history| self.check_history(now, *history, true))?;
+        histories.iter().try_for_each(|history| self.check_history(now, objects, *history, true))?;
         let Some((history, index)) = histories.last().zip(index) else { return Ok(()) };
         let newest = open(objects, *history, 1..=KEYS)?.restore(Target::Newest);
         match newest.map_err(|error| finding!("the newest revision cannot be restored: {error}"))? {
@@ -83,13 +84,20 @@ impl Archived {
         }
     }
 
-    pub(super) fn check_history(&mut self, now: Nanos, history: History, has_ended: bool) -> Result<(), Finding> {
+    pub(super) fn check_history(
+        &mut self,
+        now: Nanos,
+        objects: &Store,
+        history: History,
+        has_ended: bool,
+    ) -> Result<(), Finding> {
         let forked_at = self.histories.entry(history).or_default().forked_at;
         let is_cloned = forked_at.is_some();
         self.excuses.count_if(is_cloned, Excuse::ArchiveOfClone);
         let mut archive = open(&self.lossless, history, 1..=KEYS)?;
         let spans = archive.spans();
-        self.check_spans(now, &spans, &self.histories[&history])?;
+        let has_excused_gap = self.check_spans(now, objects, history, &spans)?;
+        self.excuses.count_if(has_excused_gap, Excuse::GapWithoutBase);
         if has_ended && !is_cloned {
             archive.verify()?;
         }
@@ -116,7 +124,9 @@ impl Archived {
         archive.problems().first().filter(|_| !is_cloned).map_or(Ok(()), |problem| Err(finding!("{problem}")))
     }
 
-    fn check_spans(&self, now: Nanos, spans: &[Span], expected: &Expected) -> Result<(), Finding> {
+    /// Returns whether a gap was excused, because the store has lost all bases before it.
+    fn check_spans(&self, now: Nanos, objects: &Store, history: History, spans: &[Span]) -> Result<bool, Finding> {
+        let expected = &self.histories[&history];
         let is_offered = |revision| spans.iter().any(|it| (it.bases[0].revision..=it.last.revision).contains(revision));
         let shared = ..expected.forked_at.unwrap_or(Revision::MAX);
         for (revision, machine) in expected.promised.range(shared).rev() {
@@ -129,9 +139,18 @@ impl Archived {
                     .about(machine));
             }
         }
+        let mut has_excused_gap = false;
         for (machine, (after, last)) in &expected.unbroken {
             let ends_early = |end: &Point| (*after..*last).contains(&end.index) && shared.contains(&end.revision);
-            if let Some(end) = spans.iter().map(|span| span.last).find(ends_early) {
+            for Span { last: end, .. } in spans.iter().filter(|span| ends_early(&span.last)) {
+                let is_earlier_base = |name: &String| {
+                    matches!(Object::parse(name), Some(Object::Base(at)) if at.index <= end.index)
+                        && history_of(name) == Some(history)
+                };
+                if !objects.keys().any(is_earlier_base) {
+                    has_excused_gap = true;
+                    continue;
+                }
                 return Err(finding!("there is a gap after entry {}", end.index)
                     .although(
                         Source::Archive,
@@ -140,7 +159,7 @@ impl Archived {
                     .about(machine));
             }
         }
-        Ok(())
+        Ok(has_excused_gap)
     }
 
     pub(super) fn check_revision(&self, archive: &mut Archive<'_>, revision: Revision) -> Result<(), Finding> {

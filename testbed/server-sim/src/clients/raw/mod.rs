@@ -61,6 +61,10 @@ pub(crate) const SNAPSHOT: Method = ("etcdserverpb.Maintenance/Snapshot", "maint
 pub(crate) const AUTH_STATUS: Method = ("etcdserverpb.Auth/AuthStatus", "auth/status");
 const AUTHENTICATE: Method = ("etcdserverpb.Auth/Authenticate", "auth/authenticate");
 
+/// With a small `uncommitted_bytes_max`, a login is refused while the entry that expires earlier tokens is in flight.
+const LOGIN_RETRIES_MAX: u64 = 3;
+const LOGIN_RETRY_INTERVAL: Nanos = 50 * MS;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Grpc,
@@ -257,7 +261,15 @@ impl Session<'_> {
         let (mut fields, (name, password)) = (self.fields.clone(), users::root());
         if self.is_root && self.clients.world().plan.users.is_some() {
             let protocol = if self.protocol.is_grpc() { self.protocol } else { Protocol::JsonOverHttp2 };
-            match (Session { protocol, ..self.clone() }).log_in(&name, &password).await {
+            let session = Session { protocol, ..self.clone() };
+            let mut token = session.log_in(&name, &password).await;
+            for _ in 0..LOGIN_RETRIES_MAX {
+                if token.as_ref().is_err_and(|end| end.is(Status::TooManyRequests)) {
+                    sleep(LOGIN_RETRY_INTERVAL).await;
+                    token = session.log_in(&name, &password).await;
+                }
+            }
+            match token {
                 Err(end) if end.is(Status::AuthNotEnabled) => {}
                 token => fields.push((AUTHORIZATION.as_str(), token?)),
             }
