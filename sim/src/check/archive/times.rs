@@ -72,7 +72,9 @@ impl Times {
             true => point.unix_ms <= last.end.unix_ms,
             false => point.unix_ms >= next.end.unix_ms,
         };
+        // The leader may have dropped the first entries of its step, which then have only a follower's stamp.
         next.is_commit
+            && next.first == last.end.index.next()
             && next.end.unix_ms > unix_ms
             && self.steps.iter().all(|step| step.end.index != last.end.index || step.end.unix_ms == last.end.unix_ms)
             && self.points().all(is_in_order)
