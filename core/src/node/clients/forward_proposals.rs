@@ -10,7 +10,6 @@ use crate::config::MEMBERS_CHANGE_SINCE;
 use crate::contract::Status;
 use crate::effect::Outputs;
 use crate::mark::Mark;
-use crate::node::budget::Scan;
 use crate::node::clients::Clients;
 use crate::node::clients::proposals::{DedupResult, ProposalState, Proposals};
 use crate::node::context::NodeContext;
@@ -215,7 +214,7 @@ impl Clients {
         out: &mut Outputs,
     ) {
         let Forwarded { peer, asked, proposal, delay, .. } = &forwarded;
-        let spent_keys = ctx.budget.spent(Scan::Propose);
+        let use_before = log.in_flight.use_of_limits(ctx);
         let taken = if !log.leads_in(ctx, Term(asked.term)) {
             Err(ProposeError::NotLeader)
         } else if log.consensus.is_transferring_leadership() {
@@ -228,7 +227,7 @@ impl Clients {
         } else {
             log.try_propose(ctx, store.state.as_view(), proposal.data.clone())
         };
-        self.has_own_turn |= ctx.budget.spent(Scan::Propose) > spent_keys;
+        self.has_own_turn |= log.in_flight.use_of_limits(ctx) > use_before;
         match taken {
             Ok(()) => {}
             Err(ProposeError::Later) => {

@@ -46,7 +46,7 @@ pub(crate) struct Clients {
     pub(crate) dedup: ForwardDedup,
     /// Forwarded proposals that wait for a leadership transfer or for an earlier membership change.
     held: Vec<Forwarded>,
-    /// Whether the last proposal whose keys this leader counted was a forwarded one. Its own then go first.
+    /// Whether the last proposal that scanned keys or kept values was a forwarded one. The leader's own then go first.
     has_own_turn: bool,
     pub(crate) forwarded_lease_ops: ForwardedLeaseOps,
     /// Keepalive responses that are ready to be sent.

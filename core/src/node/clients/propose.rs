@@ -6,7 +6,6 @@
 
 use crate::contract::{Request, Status, validate};
 use crate::effect::Outputs;
-use crate::node::budget::Scan;
 use crate::node::clients::Clients;
 use crate::node::clients::proposals::ProposalState;
 use crate::node::context::{NodeContext, request_id};
@@ -76,8 +75,8 @@ impl Clients {
         self.proposals.insert(sequence, call, data);
     }
 
-    /// Proposes the held proposals and then this member's own, which are usually newer. At the scan limit the two take
-    /// turns, because whichever goes first may use up the limit every time.
+    /// Proposes the held proposals and then this member's own, which are usually newer. At the limit of scans or of
+    /// kept values the two take turns, because whichever goes first may use up the limit every time.
     pub(crate) fn propose_all(
         &mut self,
         ctx: &mut NodeContext,
@@ -108,7 +107,7 @@ impl Clients {
             return;
         }
         let term = log.consensus.soft_state().term;
-        let spent_keys = ctx.budget.spent(Scan::Propose);
+        let use_before = log.in_flight.use_of_limits(ctx);
         for sequence in self.proposals.all_queued() {
             let proposal = self.proposals.get(sequence).expect("listed");
             if proposal.delay.is_some() && proposal.delay == log.admission_delay(ctx, store.state.as_view()) {
@@ -134,7 +133,7 @@ impl Clients {
                 Err(ProposeError::Busy) => self.refuse_proposal(sequence, Status::TooManyRequests, out),
             }
         }
-        self.has_own_turn &= ctx.budget.spent(Scan::Propose) == spent_keys;
+        self.has_own_turn &= log.in_flight.use_of_limits(ctx) == use_before;
     }
 
     /// Drops a proposal that was definitely not appended, and fails its call with `status`.

@@ -24,6 +24,8 @@ pub(crate) struct InFlight {
     term: Term,
     entries: VecDeque<(LogIndex, Admitted)>,
     totals: Totals,
+    /// How many entries that keep values were ever admitted.
+    keeping_count: u64,
     /// How often a proposal was decoded to be checked.
     #[cfg(test)]
     pub(crate) checks: u64,
@@ -250,7 +252,13 @@ impl InFlight {
     pub(crate) fn push(&mut self, index: LogIndex, admitted: Admitted) {
         assert!(self.entries.back().is_none_or(|(last, _)| *last < index), "a leader only appends");
         self.totals.push(&admitted);
+        self.keeping_count += u64::from(admitted.kept_bytes > 0);
         self.entries.push_back((index, admitted));
+    }
+
+    /// Returns a number that rises within a step whenever a proposal uses a limit for which others may have to wait.
+    pub(crate) fn use_of_limits(&self, ctx: &NodeContext) -> u64 {
+        ctx.budget.spent(Scan::Propose) + self.keeping_count
     }
 
     /// Returns the leases that entries in flight revoke.

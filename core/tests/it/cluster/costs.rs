@@ -227,18 +227,37 @@ fn the_transactions_of_the_leader_and_of_a_follower_take_turns_at_the_scan_limit
         let all = pb::Compare { key: "k".into(), range_end: "l".into(), result, ..Default::default() };
         // Each one reaches the scan limit, so the leader admits one per fsync.
         let request = txn(vec![all; 2], [put_op("other", false)]);
-        let (mut pending, mut call) = (Vec::new(), None);
-        for ms in 0..1_000 {
-            pending.retain(|call| !cluster.answers.contains_key(call));
-            pending.resize_with(4, || cluster.call((leader + busy) % 3, request.clone()));
-            if ms == 100 {
-                call = Some(cluster.call((leader + other) % 3, request.clone()));
-            }
-            cluster.run_ms(1);
-        }
-        let answer = call.and_then(|call| cluster.answers.remove(&call));
-        assert_eq!(answer.map(|answer| answer.map(drop)), Some(Ok(())), "four clients at distance {busy} starve it");
+        assert_served_beside_four_clients(&mut cluster, (leader + busy) % 3, (leader + other) % 3, &request);
     }
+}
+
+#[test]
+fn the_leader_and_a_follower_take_turns_to_keep_values_near_the_quota() {
+    for (busy, other) in [(0, 1), (1, 0)] {
+        let (mut cluster, leader) = with_keys(1, 10_000, |config| config.quota_bytes = 25_000);
+        cluster.ask(leader, put("other", "v")).expect("the put commits");
+        cluster.sync_ms = 10;
+        // Only one estimate fits into the quota. The store does not grow, because the comparison fails.
+        let is_absent = pb::Compare { key: "other".into(), ..Default::default() };
+        let request = txn(vec![is_absent], [put_op("k0", true)]);
+        assert_served_beside_four_clients(&mut cluster, (leader + busy) % 3, (leader + other) % 3, &request);
+    }
+}
+
+/// Sends `request` once to `other`, while four clients keep sending it to `busy`.
+fn assert_served_beside_four_clients(cluster: &mut Cluster, busy: usize, other: usize, request: &Request) {
+    let mut pending = Vec::new();
+    let mut call = None;
+    for ms in 0..1_000 {
+        pending.retain(|call| !cluster.answers.contains_key(call));
+        pending.resize_with(4, || cluster.call(busy, request.clone()));
+        if ms == 100 {
+            call = Some(cluster.call(other, request.clone()));
+        }
+        cluster.run_ms(1);
+    }
+    let answer = call.and_then(|call| cluster.answers.remove(&call));
+    assert_eq!(answer.map(|answer| answer.map(drop)), Some(Ok(())), "the clients of member {busy} starve it");
 }
 
 #[test]
