@@ -113,6 +113,20 @@ pub(crate) fn around_changes(draw: u64) -> Vec<FaultSpec> {
     specs
 }
 
+/// Returns the templates of followers that are briefly low on memory after a join, and crash at membership changes.
+pub(crate) fn around_promotions() -> [FaultSpec; 2] {
+    let of_follower = |kind, when, duration_ms| FaultSpec {
+        when: Some(when),
+        per_minute: Some(Span::new(20, 40)),
+        duration_ms: Some(duration_ms),
+        ..FaultSpec::new(kind, FaultTarget::one_of(Group::Follower))
+    };
+    [
+        of_follower(FaultKind::LowMemory, When::Join, Span::new(300, 1_500)),
+        of_follower(FaultKind::Crash, When::MembershipChange, Span::new(1_000, 4_000)),
+    ]
+}
+
 /// Draws the fault templates of a run that tests whether quorums intersect while members join and leave.
 pub(crate) fn flips_at_changes(draw: u64) -> Vec<FaultSpec> {
     let when = if permille(nth(draw, 0), 750) { When::Join } else { When::MembershipChange };

@@ -8,7 +8,7 @@
 use super::swarm::Focus;
 use crate::faults::swarm::{self as swarm_faults, Aim, one_of};
 use crate::prng::{Choice, Prng, nth, permille};
-use crate::scenario::{DiskSpec, KnobSpec, LockSpec, Scenario, Span, UserSpec, WorkloadSpec};
+use crate::scenario::{DiskSpec, KnobSpec, LockSpec, MemberSpec, Scenario, Span, UserSpec, WorkloadSpec};
 
 /// How the operations are spread over time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +30,8 @@ enum Theme {
     History,
     /// Operators transfer the leadership, update members and ask for hashes.
     Maintenance,
+    /// Operators add and promote learners, while followers crash or run short of memory.
+    Learners,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -43,13 +45,16 @@ pub(super) struct Regime {
 impl Regime {
     pub fn draw(prng: Prng, focus: Focus) -> Regime {
         use Tempo::{Bursts, Idle, Steady};
-        use Theme::{History, Leases, Locks, Maintenance, Users};
+        use Theme::{History, Learners, Leases, Locks, Maintenance, Users};
         let draw = prng.choose(Choice::SwarmFocus, [4]);
         let changes_members =
             matches!(focus, Focus::Reconfiguration | Focus::QuorumFlips | Focus::Growth | Focus::Replacement);
         let themes: &[_] = match focus {
             // A snapshot replaces all users and all history at once.
             Focus::Snapshots => &[None, Some(Users), Some(Users), Some(History), Some(History)],
+            Focus::Reconfiguration | Focus::Replacement => {
+                &[None, None, None, None, Some(Learners), Some(Learners), Some(Leases), Some(Users), Some(Maintenance)]
+            }
             _ if changes_members => &[None, None, None, None, None, None, Some(Leases), Some(Users), Some(Maintenance)],
             _ => &[
                 None,
@@ -69,6 +74,7 @@ impl Regime {
             Some(Locks | Maintenance) => Some(Aim::Request),
             Some(Leases | Users) => Some(Aim::Leader),
             Some(History) => Some(Aim::Write),
+            Some(Learners) => None,
             None if changes_members => Some(one_of(nth(draw, 4), &[Aim::Leader, Aim::RareState])),
             None => None,
         };
@@ -90,9 +96,9 @@ impl Regime {
         }
     }
 
-    /// Returns whether the run costs so little that it keeps its whole duration.
-    pub fn is_idle(self) -> bool {
-        self.tempo == Tempo::Idle
+    /// Returns whether the run keeps its whole duration, because it costs little or its members need time to join.
+    pub fn keeps_length(self) -> bool {
+        self.tempo == Tempo::Idle || self.theme == Some(Theme::Learners)
     }
 
     /// Changes a short run, whose sections the swarm has drawn for `written`.
@@ -122,6 +128,10 @@ impl Regime {
             Some(Theme::Maintenance) => {
                 load.mix.admin = 60;
                 load.mix.hash = 10;
+            }
+            Some(Theme::Learners) => {
+                scenario.members = scenario.members.take().map(promote_often);
+                scenario.faults.get_or_insert_default().extend(swarm_faults::around_promotions());
             }
         }
         match self.tempo {
@@ -161,6 +171,16 @@ fn contend_for_one_lock(load: &mut WorkloadSpec) {
         pause_permille: 200,
         service_permille: 900,
     });
+}
+
+fn promote_often(members: MemberSpec) -> MemberSpec {
+    MemberSpec {
+        changes_per_minute: Span::new(60, 150),
+        size: Span::new(1, 3),
+        learners_permille: 1_000,
+        seeking_permille: 0,
+        ..members
+    }
 }
 
 fn busy_users() -> UserSpec {

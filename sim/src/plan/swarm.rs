@@ -88,7 +88,7 @@ impl Scenario {
 
     /// Turns the run that the swarm has drawn for `written` into a short one.
     fn shorten(&mut self, short_run: ShortRun, regime: Regime, focus: Focus, written: &Scenario) {
-        let keeps_length = focus.waits_for_timeouts() || regime.is_idle() || written.releases.is_some();
+        let keeps_length = focus.waits_for_timeouts() || regime.keeps_length() || written.releases.is_some();
         let short_run = if keeps_length { short_run.at_full_length() } else { short_run };
         short_run.apply(self);
         regime.apply(self, written);
