@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raft::eraftpb::{self, MessageType};
 
 use super::{Consensus, Refusal, wire};
-use crate::types::{LogIndex, Term};
+use crate::types::{LogIndex, NodeId, Term};
 
 impl Consensus {
     /// Adds a proposal to the next batch. Fails if this member is not the leader, is transferring leadership, or has
@@ -37,6 +37,11 @@ impl Consensus {
     /// Returns whether a leadership transfer is in progress. No proposal is accepted until it succeeds or fails.
     pub(crate) fn is_transferring_leadership(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
+    }
+
+    /// Returns the target of the leadership transfer that is in progress.
+    pub(crate) fn transferee(&self) -> Option<NodeId> {
+        self.raw.raft.lead_transferee.map(NodeId)
     }
 
     /// Returns the number and the total size of the proposals in the next batch.

@@ -42,6 +42,8 @@ impl Log {
     fn transfer_to_untried(&mut self, ctx: &NodeContext) {
         if self.consensus.is_leader()
             && let Some(successor) = self.best_successor_among(|id| !self.successors.tried.contains(&id))
+            // An earlier transfer may be about to time out, so it does not count as an attempt.
+            && self.consensus.transferee() != Some(successor)
         {
             self.consensus.transfer_leadership(successor);
             self.successors.tried.insert(successor);

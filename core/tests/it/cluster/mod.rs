@@ -398,6 +398,21 @@ fn a_stopping_leader_prefers_a_successor_that_is_still_connected() {
 }
 
 #[test]
+fn a_stopping_leader_repeats_a_transfer_that_was_about_to_time_out() {
+    let mut cluster = Cluster::new(2, |_| {});
+    let leader = cluster.leader();
+    let successor = 1 - leader;
+    cluster.run_ms(1_000);
+    cluster.filter(|kind| usize::from(kind != "timeout-now"));
+    cluster.call(leader, Request::MoveLeader(pb::MoveLeaderRequest { target_id: successor as u64 + 1 }));
+    cluster.run_ms(800);
+    cluster.input(leader, Input::Stop);
+    cluster.filter(|_| 1);
+    cluster.run_ms(600);
+    assert_eq!(cluster.node(successor).status().role, Role::Leader);
+}
+
+#[test]
 fn a_leader_that_stops_hands_leadership_on_first() {
     let mut cluster = Cluster::new(3, |_| {});
     let leader = cluster.leader();
