@@ -1,6 +1,7 @@
 //! Checks the disk of a member that reports a complete rewrite.
 
 use std::cell::Cell;
+use std::ops::Range;
 
 use detcd_core::encryption::{KeyId, Keyring};
 use detcd_core::{HaltReason, Node, NodeConfig, RecoveryOutcome};
@@ -11,6 +12,7 @@ use crate::disk::Disk;
 use crate::faults::swarm::one_of;
 use crate::key_file::KeyFile;
 use crate::prng::nth;
+use crate::sorted::SortedMap;
 
 /// The CRC-32C polynomial. XOR with it changes data, but not its checksum.
 const POLYNOMIAL: [u8; 5] = [0xf1, 0x76, 0xec, 0x05, 0x01];
@@ -18,13 +20,24 @@ const POLYNOMIAL: [u8; 5] = [0xf1, 0x76, 0xec, 0x05, 0x01];
 /// How much is read after the last record of a file, where a torn write would remain.
 const TAIL_BYTES: u64 = 16 << 10;
 
+/// The last consecutive messages that a running member has written to a file under one key.
+#[derive(Debug)]
+pub(super) struct LastWrites {
+    pub key: Option<KeyId>,
+    pub bytes: Range<u64>,
+}
+
 /// Returns whether any WAL segment or checkpoint has a data key.
 pub(in crate::check) fn has_encrypted_files(disk: &Disk) -> bool {
     disk.files().any(|file| Format::of(file).is_some_and(|it| it.read(disk, file).any(|it| it.envelope().is_some())))
 }
 
 /// Checks that all data is under `key`, both now and after a power loss that undoes everything it can.
-pub(super) fn check_files(disk: &Disk, key: Option<KeyId>) -> Result<(), Finding> {
+pub(super) fn check_files(
+    disk: &Disk,
+    key: Option<KeyId>,
+    last_writes: &SortedMap<String, LastWrites>,
+) -> Result<(), Finding> {
     for (disk, when) in [(disk, ""), (&disk.only_durable(), "after a power loss, ")] {
         for file in disk.files() {
             let Some(format) = Format::of(file) else { continue };
@@ -38,6 +51,10 @@ pub(super) fn check_files(disk: &Disk, key: Option<KeyId>) -> Result<(), Finding
                         .but(Source::Disk, format!("{when}{file} has {what}"))
                         .about_file(file));
                 }
+            }
+            // A write that is in flight, or whose fsync has failed, leaves a hole before the member's later writes.
+            if let Some(last) = last_writes.get(file).filter(|last| last.key == key && last.bytes.contains(&end)) {
+                end = last.bytes.end;
             }
             if !super::is_zero(&disk.peek(file, end, TAIL_BYTES)) {
                 return Err(finding!("reports a complete rewrite")

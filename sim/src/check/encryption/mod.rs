@@ -10,11 +10,14 @@
 mod at_rest;
 mod format;
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use detcd_core::encryption::{EncryptionState, EncryptionStatus, KeyId};
 use detcd_core::{DiskAction, NodeConfig, Phase, Readiness};
 use ring::aead::LessSafeKey;
 
+use self::at_rest::LastWrites;
 pub(super) use self::at_rest::has_encrypted_files;
 use self::format::{Format, Message};
 use super::{CheckConfig, Checker, Detail, Finding, Interest, Violation};
@@ -55,6 +58,16 @@ struct Incarnation {
     /// Whether every write must be under the active key, because the member is new or has rewritten its files.
     is_strict: bool,
     streams: SortedMap<String, Stream>,
+    last_writes: SortedMap<String, LastWrites>,
+}
+
+impl Incarnation {
+    fn record_write(&mut self, file: &str, key: Option<KeyId>, bytes: Range<u64>) {
+        match self.last_writes.get_mut(file) {
+            Some(last) if last.key == key && last.bytes.end == bytes.start => last.bytes.end = bytes.end,
+            _ => drop(self.last_writes.insert(file.into(), LastWrites { key, bytes })),
+        }
+    }
 }
 
 /// Checks what members with keys write, and what they report about their files.
@@ -110,6 +123,7 @@ impl Encryption {
                 continue;
             }
             let used = self.decrypt(machine, file, &message)?;
+            self.members[machine].record_write(file, used, message.offset..offset);
             let Incarnation { active, status, is_strict, .. } = self.members[machine];
             // A checkpoint that is under way keeps its key, and a segment stays encrypted to its end.
             let is_due = format == Format::Wal && active.is_some() && status.state == EncryptionState::Rewriting;
@@ -167,7 +181,7 @@ impl Encryption {
             }
             (EncryptionState::Complete, Some(config)) if is_new => {
                 member.is_strict = status.key == member.active;
-                at_rest::check_files(step.disk, status.key)?;
+                at_rest::check_files(step.disk, status.key, &member.last_writes)?;
                 let has_checkpoint = step.disk.files().any(|file| file.ends_with(".ckpt"));
                 if status.key.is_none() || !has_checkpoint || self.drills == DRILLS_MAX {
                     return Ok(());
