@@ -24,6 +24,10 @@ impl Operator {
         members.iter().for_each(|machine| self.edit(*machine, |unit| unit.exits = &[DIVERGED]));
         self.edit(original, |unit| unit.exits = MARKED);
         let down = self.power_off_all(self.chance(300).then_some(original).as_slice());
+        if down.is_empty() {
+            // A fault may have just restarted it. Until it serves again, its clone may rightly get ahead.
+            self.wait_for(original).await?;
+        }
         let disk = self.world.lock().machines[original].volume.drive.disk.clone();
         let taken_at = self.world.now();
         if down.is_empty() && self.chance(500) {
