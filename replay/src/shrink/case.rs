@@ -190,7 +190,7 @@ mod tests {
         let short = "name = \"short\"\nwhy = \"To end early.\"\nnodes = 3\nswarm = true\n[phases]\nfaults_ms = 900";
         let short = catalogue::parse("", short).expect("it is right");
         for Source { scenario, .. } in catalogue::all().expect("it is right").into_iter().chain([short]) {
-            for seed in (0..if scenario.swarm { detcd_core::testing::sized(4, 30) } else { 1 }).chain([u64::MAX]) {
+            for seed in (0..if scenario.swarm { detcd_core::testing::sized(2, 30) } else { 1 }).chain([u64::MAX]) {
                 let options = RunOptions::default();
                 let case = Case::drawn(&scenario, seed, &options);
                 let read = if seed == 0 { catalogue::parse("", &case.text()).ok() } else { case.source() };

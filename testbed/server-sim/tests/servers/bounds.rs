@@ -48,7 +48,7 @@ async fn an_outage_that_no_member_could_see_is_not_measured() -> Outcome {
     let late = "{ kind = 'isolate', at_ms = 25_000, duration_ms = 500 }";
     let long = "{ kind = 'delay', at_ms = 0, duration_ms = 25_000, strength = 1 }";
     let rare = "{ kind = 'isolate', per_minute = 1, duration_ms = 500 }";
-    for (fault, more, bound, reason) in [
+    let cases = [
         (CRASH, "", "write_outage_ms_max", "was not measured"),
         (CRASH, "", "failed_max", "was not measured"),
         ("{ kind = 'sync-error', at_ms = 10 }", "", "write_outage_ms_max", "`sync-error` kept from the members"),
@@ -56,7 +56,8 @@ async fn an_outage_that_no_member_could_see_is_not_measured() -> Outcome {
         (CRASH, late, "failed_max", "`isolate` did not start"),
         (CRASH, long, "failed_max", "`delay` was still active"),
         (CRASH, rare, "failed_max", "the fault `isolate`"),
-    ] {
+    ];
+    for (fault, more, bound, reason) in cases.into_iter().step_by(detcd_core::testing::sized(4, 1)) {
         let faults = format!("{fault}, {more}");
         assert_unmeasured(&faults, bound, &["--ready-after-calls=10"], reason, program).await?;
     }

@@ -108,7 +108,7 @@ fn felt(kind: FaultKind, is_inert: bool) -> String {
 fn null_test_a_rust_program_meets_each_kind_of_fault_unless_that_does_nothing() {
     let kinds = FaultKind::ALL.iter().copied().filter(|kind| Level::RustTest.supports(*kind));
     let mut wrong = Vec::new();
-    for kind in kinds.step_by(detcd_core::testing::sized(5, 1)) {
+    for kind in kinds.step_by(detcd_core::testing::sized(13, 1)) {
         wrong.extend(why_inconclusive(&felt(kind, false), use_everything).map(|why| format!("{kind:?}: {why}")));
         match why_inconclusive(&felt(kind, true), use_everything) {
             Some(why) if why.contains("no fault had an effect") => {}

@@ -168,9 +168,11 @@ fn a_backup_of_several_pieces_has_only_whole_blobs() {
 #[test]
 fn written_and_drawn_sequences_keep_their_promises() {
     let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scenarios/tests/sequences"));
-    let read = |file: std::fs::DirEntry| std::fs::read_to_string(file.path()).expect("text");
+    let mut paths = Vec::from_iter(files.expect("a folder").flatten().map(|file| file.path()));
+    paths.sort();
+    let read = |path| std::fs::read_to_string(path).expect("text");
     let drawn = include_str!("../../../../scenarios/catalogue/operator-sequences.toml");
-    for text in files.expect("a folder").flatten().map(read).chain([drawn.into()]) {
+    for text in paths.iter().step_by(detcd_core::testing::sized(4, 1)).map(read).chain([drawn.into()]) {
         let scenario = Scenario::parse("", &text).expect("valid");
         for seed in 0..detcd_core::testing::sized(1, 5) {
             let report = detcd_server_sim::run(&scenario, seed, &RunOptions::default(), None);
