@@ -47,7 +47,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use detcd_core::StoreView;
-use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use detcd_sim::check::{ServerExcuse, ViolationKind};
 use detcd_sim::history::Nanos;
@@ -56,16 +55,15 @@ use detcd_sim::prng::{below, nth, permille};
 use futures_util::future::LocalBoxFuture;
 
 use crate::clients::Clients;
-use crate::clients::raw::{ALARM, End, PUT, Protocol, Session};
+use crate::clients::raw::{ALARM, End, PUT, Protocol, Session, retry_while_busy};
 use crate::ending::voters;
 use crate::event::Event;
 use crate::falsify;
-use crate::host::world::{MS, SECOND, World, sleep};
+use crate::host::world::{SECOND, World, sleep};
 
 /// The number of the random choice whether a drill does its costly part.
 pub(crate) const THOROUGH_CHOICE: u64 = 98;
 const ATTEMPTS_MAX: u64 = 4;
-const PUT_RETRIES_MAX: u64 = 20;
 /// The pause before another attempt. By default, members count as connected after at most 5 s.
 const RETRY_INTERVAL: Nanos = 3 * SECOND;
 
@@ -315,13 +313,7 @@ impl Drill {
     /// another entry is in flight, so it is sent again.
     async fn put(&self, session: &Session<'_>, key: Bytes, value: impl Into<Bytes>) -> DrillResult<i64> {
         let request = pb::PutRequest { key, value: value.into(), ..Default::default() };
-        let mut result = session.unary::<pb::PutResponse>(PUT, &request).await;
-        for _ in 0..PUT_RETRIES_MAX {
-            if result.as_ref().is_err_and(|end| end.is(Status::TooManyRequests)) {
-                sleep(50 * MS).await;
-                result = session.unary(PUT, &request).await;
-            }
-        }
+        let result = retry_while_busy(async || session.unary::<pb::PutResponse>(PUT, &request).await).await;
         Ok(result?.header.unwrap_or_default().revision)
     }
 

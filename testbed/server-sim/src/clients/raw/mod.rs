@@ -61,9 +61,8 @@ pub(crate) const SNAPSHOT: Method = ("etcdserverpb.Maintenance/Snapshot", "maint
 pub(crate) const AUTH_STATUS: Method = ("etcdserverpb.Auth/AuthStatus", "auth/status");
 const AUTHENTICATE: Method = ("etcdserverpb.Auth/Authenticate", "auth/authenticate");
 
-/// With a small `uncommitted_bytes_max`, a login is refused while the entry that expires earlier tokens is in flight.
-const LOGIN_RETRIES_MAX: u64 = 3;
-const LOGIN_RETRY_INTERVAL: Nanos = 50 * MS;
+const BUSY_RETRIES_MAX: u64 = 20;
+const BUSY_RETRY_INTERVAL: Nanos = 50 * MS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
@@ -262,14 +261,8 @@ impl Session<'_> {
         if self.is_root && self.clients.world().plan.users.is_some() {
             let protocol = if self.protocol.is_grpc() { self.protocol } else { Protocol::JsonOverHttp2 };
             let session = Session { protocol, ..self.clone() };
-            let mut token = session.log_in(&name, &password).await;
-            for _ in 0..LOGIN_RETRIES_MAX {
-                if token.as_ref().is_err_and(|end| end.is(Status::TooManyRequests)) {
-                    sleep(LOGIN_RETRY_INTERVAL).await;
-                    token = session.log_in(&name, &password).await;
-                }
-            }
-            match token {
+            // With a small `uncommitted_bytes_max`, it is refused while the entry that expires tokens is in flight.
+            match retry_while_busy(async || session.log_in(&name, &password).await).await {
                 Err(end) if end.is(Status::AuthNotEnabled) => {}
                 token => fields.push((AUTHORIZATION.as_str(), token?)),
             }
@@ -403,6 +396,17 @@ async fn read(
         _ if response.status().is_success() => Err(End::Malformed("the response has the wrong content type".into())),
         _ => Ok(End::Http(response.status())),
     }
+}
+
+/// Repeats a call for up to a second while it fails with "too many requests".
+pub(crate) async fn retry_while_busy<T>(call: impl AsyncFn() -> Result<T, End>) -> Result<T, End> {
+    for _ in 0..BUSY_RETRIES_MAX {
+        match call().await {
+            Err(end) if end.is(Status::TooManyRequests) => sleep(BUSY_RETRY_INTERVAL).await,
+            result => return result,
+        }
+    }
+    call().await
 }
 
 /// Encodes a request, with an unknown field of `padding` bytes unless that is 0.
