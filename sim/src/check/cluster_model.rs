@@ -18,7 +18,7 @@ use super::lineage::{Lineage, Position};
 use crate::disk::WalRecord;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
-use crate::observe::{IoEvent, Notes, Observation};
+use crate::observe::{IoEvent, KernelEvent, Notes, Observation};
 
 /// The state of the cluster that several checkers need. It follows [`super::Interest::CHANGES`] and
 /// [`super::Interest::WALS`].
@@ -66,6 +66,8 @@ pub struct MemberModel {
     pub config: Option<NodeConfig>,
     /// Whether this incarnation has reported its settings.
     pub has_recovered: bool,
+    /// Whether this incarnation is known to run this release. The kernel shows only such members' steps.
+    pub(super) is_of_this_release: bool,
     /// The term of the last entry that this incarnation applied, or 0.
     pub applied_term: Term,
     /// Whether a snapshot is replacing its log.
@@ -115,6 +117,7 @@ impl ClusterModel {
                 self.members[machine].end_incarnation();
                 self.members[machine].has_started = true;
             }
+            Observation::Kernel(KernelEvent::Output(step)) => self.members[step.machine].is_of_this_release = true,
             Observation::Crashed { machine } => self.members[machine].end_incarnation(),
             Observation::Damaged { machine, .. } => self.members[machine].is_damaged = true,
             Observation::Io { machine, event: IoEvent::Fsynced(records) } => {
@@ -257,6 +260,7 @@ impl MemberModel {
             unreported: None,
             config: None,
             has_recovered: false,
+            is_of_this_release: false,
             applied_term: Term(0),
             is_installing: false,
             has_rejected_peer: false,

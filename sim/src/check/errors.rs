@@ -27,7 +27,7 @@ use super::{
     CheckConfig, Detail, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation,
 };
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{IoEvent, KernelEvent, Observation, Observed};
+use crate::observe::{IoEvent, Observation, Observed};
 use crate::sorted::SortedMap;
 
 /// The checker's name.
@@ -82,8 +82,6 @@ pub type Errors = Standalone<ErrorsCheck>;
 pub struct ErrorsCheck {
     has_users: bool,
     has_previous_release: bool,
-    /// Whether each member may run the previous release, because the kernel has shown no step of this incarnation.
-    may_be_previous: PerMachine<bool>,
     /// The pending calls of each member.
     calls: PerMachine<SortedMap<CallId, Call>>,
     has_quota: bool,
@@ -99,7 +97,6 @@ impl FromConfig for ErrorsCheck {
         ErrorsCheck {
             has_users: config.token_ttl.is_some(),
             has_previous_release: config.simulation.has_previous_release,
-            may_be_previous: PerMachine::new(config.members.count(), |_| false),
             calls: PerMachine::new(config.members.count(), |_| SortedMap::new()),
             has_quota: config.has_quota,
             is_listed_learner: PerMachine::new(config.members.count(), |_| [false; 2]),
@@ -159,7 +156,7 @@ impl ErrorsCheck {
             Status::Compacted if call.kind == CallKind::HashKv => true,
             Status::FutureRevision | Status::Compacted => {
                 self.excuses.count(Excuse::ReadOfPreviousRelease);
-                self.may_be_previous[machine]
+                self.has_previous_release && !member.is_of_this_release
             }
             Status::MemberNotFound
             | Status::MemberExists
@@ -266,11 +263,7 @@ impl ModelChecker for ErrorsCheck {
             Observation::Stepped { machine, notes, view, .. } => {
                 self.stepped(machine, &cluster[machine], notes.with_rare(), view)
             }
-            Observation::Opened { machine } => {
-                self.calls[machine].clear();
-                self.may_be_previous[machine] = self.has_previous_release;
-            }
-            Observation::Kernel(KernelEvent::Output(step)) => self.may_be_previous[step.machine] = false,
+            Observation::Opened { machine } => self.calls[machine].clear(),
             _ => {}
         }
         Ok(())

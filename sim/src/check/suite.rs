@@ -49,7 +49,7 @@ impl<'a> Suite<'a> {
     #[inline(always)]
     pub fn dispatch(&mut self, seen: &Observed<'_>) {
         let detail = Detail::of(&seen.what);
-        if Interest::MEMBERS.and(Interest::WALS).has(detail) {
+        if Interest::MEMBERS.and(Interest::WALS).has(detail) || detail == Detail::Output {
             self.cluster.update(&seen.what);
         }
         self.notify(seen, detail);

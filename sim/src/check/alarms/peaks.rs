@@ -29,8 +29,6 @@ pub(super) struct Peaks {
     last: Option<Measured>,
     /// The measurements that count for the newest checkpoint file, unless it was begun before the first one.
     during_file: Option<Measured>,
-    /// Whether the member may run the previous release, because the kernel has shown no step of this incarnation.
-    pub may_be_previous: bool,
 }
 
 impl Peaks {
@@ -51,6 +49,7 @@ impl Peaks {
     pub fn stepped(
         &mut self,
         member: &MemberModel,
+        may_be_previous: bool,
         notes: &[Note],
         view: &StoreView,
         excuses: &mut Excuses,
@@ -69,7 +68,7 @@ impl Peaks {
             && old_bytes * 100 >= limit_bytes_max * SMALL_STORE_PERCENT
             && old_bytes + new_bytes > limit_bytes_max
         {
-            if self.may_be_previous {
+            if may_be_previous {
                 excuses.count(Excuse::StoresOfPreviousRelease);
                 return Ok(());
             }

@@ -21,7 +21,7 @@ use crate::check::cluster_model::{ClusterModel, MemberModel};
 use crate::check::{CheckConfig, Excuse, Excuses, Finding, Source};
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{IoEvent, KernelEvent, Observation, Observed};
+use crate::observe::{IoEvent, Observation, Observed};
 use crate::sorted::SortedMap;
 
 const LOW_PERCENT: u64 = 90;
@@ -100,7 +100,10 @@ impl Resources {
             Observation::Stepped { machine, view, notes, .. } => {
                 let checked = self.disk_space.stepped(seen.at, machine, &cluster[machine], view);
                 let peaks = &mut self.members[machine].peaks;
-                let checked = checked.and_then(|()| peaks.stepped(&cluster[machine], notes.with_rare(), view, excuses));
+                let member = &cluster[machine];
+                let may_be_previous = self.has_previous_release && !member.is_of_this_release;
+                let checked =
+                    checked.and_then(|()| peaks.stepped(member, may_be_previous, notes.with_rare(), view, excuses));
                 let checked = checked.and_then(|()| self.members[machine].check_shortage(notes.with_rare()));
                 (machine, checked.and_then(|()| self.stepped(machine, cluster, view)))
             }
@@ -113,12 +116,7 @@ impl Resources {
                 return Ok(());
             }
             Observation::Opened { machine } => {
-                self.members[machine].peaks.may_be_previous = self.has_previous_release;
                 self.disk_space.opened(seen.at, machine);
-                return Ok(());
-            }
-            Observation::Kernel(KernelEvent::Output(step)) => {
-                self.members[step.machine].peaks.may_be_previous = false;
                 return Ok(());
             }
             _ => return Ok(()),
