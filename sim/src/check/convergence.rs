@@ -180,7 +180,10 @@ impl Convergence {
                 let voters = view.conf_state().voters;
                 let is_lost = |voter: &&pb::Member| {
                     let host = self.host_of(survey, voter);
+                    // A member that binds directories ignores a candidate from before the incarnation ID.
+                    let ignores = view.founding() == 0 && host.view.as_ref().is_some_and(|it| it.binds());
                     is_damaged(host)
+                        || ignores
                         || view.binds() && view.directory_of(NodeId(voter.id)) != host.drive.disk.directory_id()
                 };
                 let has_left = |voter: &&pb::Member| {

@@ -48,7 +48,8 @@ excuses! {
     Skips ContentsSampled = "contents: sampling",
 
     /// Nothing has to converge if the members that neither halted nor are in repair are no quorum, of the newest
-    /// configuration or of any that they have applied.
+    /// configuration or of any that they have applied. A member without an incarnation ID gets no vote from one that
+    /// binds directories.
     Excuses QuorumLost = "convergence: quorum lost",
     /// A member need not publish a directory ID if it has no ID file, and its own disk has refused an allocation.
     Skips DirectoryIdOnFullDisk = "convergence: full disk",
@@ -202,6 +203,8 @@ excuses! {
     Excuses GapWithoutBase = "archive: gap without a base",
     /// A member of the previous release may exceed its memory limit while it installs a snapshot.
     Excuses StoresOfPreviousRelease = "alarms: previous release",
+    /// After a rewrite, a file may have data behind a hole, if the running member has written that under the same key.
+    Excuses OwnWritesBehindHole = "encryption: writes behind a hole",
 
     @retired
     TimeoutAtDeadline = "requests: timeout",

@@ -7,7 +7,7 @@ use detcd_core::encryption::{KeyId, Keyring};
 use detcd_core::{HaltReason, Node, NodeConfig, RecoveryOutcome};
 
 use super::format::{Format, TAG_BYTES};
-use crate::check::{Finding, Source};
+use crate::check::{Excuse, Excuses, Finding, Source};
 use crate::disk::Disk;
 use crate::faults::swarm::one_of;
 use crate::key_file::KeyFile;
@@ -37,6 +37,7 @@ pub(super) fn check_files(
     disk: &Disk,
     key: Option<KeyId>,
     last_writes: &SortedMap<String, LastWrites>,
+    excuses: &mut Excuses,
 ) -> Result<(), Finding> {
     for (disk, when) in [(disk, ""), (&disk.only_durable(), "after a power loss, ")] {
         for file in disk.files() {
@@ -54,6 +55,10 @@ pub(super) fn check_files(
             }
             // A write that is in flight, or whose fsync has failed, leaves a hole before the member's later writes.
             if let Some(last) = last_writes.get(file).filter(|last| last.key == key && last.bytes.contains(&end)) {
+                excuses.count_if(
+                    !super::is_zero(&disk.peek(file, end, last.bytes.end - end)),
+                    Excuse::OwnWritesBehindHole,
+                );
                 end = last.bytes.end;
             }
             if !super::is_zero(&disk.peek(file, end, TAIL_BYTES)) {

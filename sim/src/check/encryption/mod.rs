@@ -20,7 +20,7 @@ use ring::aead::LessSafeKey;
 use self::at_rest::LastWrites;
 pub(super) use self::at_rest::has_encrypted_files;
 use self::format::{Format, Message};
-use super::{CheckConfig, Checker, Detail, Finding, Interest, Violation};
+use super::{CheckConfig, Checker, Detail, Excuses, Finding, Interest, Violation};
 use crate::disk::{Disk, MARKS_FILE};
 use crate::key_file::KeyFile;
 use crate::machine::{MachineId, PerMachine};
@@ -83,6 +83,7 @@ pub struct Encryption {
     is_reversible: PerMachine<Option<bool>>,
     /// The highest cluster version that any member has applied.
     version: u64,
+    excuses: Excuses,
 }
 
 impl Encryption {
@@ -97,6 +98,7 @@ impl Encryption {
             drills: 0,
             is_reversible: PerMachine::new(config.members.count(), |_| None),
             version: 0,
+            excuses: Excuses::default(),
         }
     }
 
@@ -181,7 +183,7 @@ impl Encryption {
             }
             (EncryptionState::Complete, Some(config)) if is_new => {
                 member.is_strict = status.key == member.active;
-                at_rest::check_files(step.disk, status.key, &member.last_writes)?;
+                at_rest::check_files(step.disk, status.key, &member.last_writes, &mut self.excuses)?;
                 let has_checkpoint = step.disk.files().any(|file| file.ends_with(".ckpt"));
                 if status.key.is_none() || !has_checkpoint || self.drills == DRILLS_MAX {
                     return Ok(());
@@ -232,6 +234,10 @@ impl Checker for Encryption {
     fn interest(&self) -> Interest {
         let all = Interest::FATES.with(&[Detail::Wal, Detail::DiskIssued, Detail::StepEnd]);
         if self.is_used { all } else { Interest::FATES }
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
