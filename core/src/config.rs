@@ -134,6 +134,9 @@ pub struct NodeConfig {
     pub heartbeat_interval: Duration,
     /// The minimum time without a leader before a follower campaigns. The randomized timeout is at most twice this.
     pub election_timeout: Duration,
+    /// A leader transfers its leadership to a healthy voter whose priority is higher. 0 is the lowest.
+    #[serde(default)]
+    pub leader_priority: u64,
 
     /// The size at which the WAL rotates to a new segment, in bytes.
     pub wal_segment_bytes: u64,
@@ -331,6 +334,7 @@ impl NodeConfig {
             holds_version: false,
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_millis(1000),
+            leader_priority: 0,
             wal_segment_bytes: 64_000_000,
             wal_writes_in_flight_max: 1,
             wal_write_bytes_max: 4 << 20,

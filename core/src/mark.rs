@@ -229,5 +229,13 @@ marks! {
         WatchCaughtUpByKey = "watch: caught up from the versions of its keys",
         /// A lagging watcher caught up from the stored history.
         WatchCaughtUp = "watch: caught up from history",
+        /// A follower suspected its leader, because their link had been down for a heartbeat interval.
+        LeaderLinkLost = "failover: the link to the leader was lost",
+        /// A follower suspected its leader, because that had resigned.
+        LeaderResigned = "failover: the leader resigned",
+        /// A member began to refuse requests, because it could not serve while a quorum could.
+        Stranded = "failover: a member was stranded",
+        /// A leader started a transfer to a voter with a higher priority.
+        PriorityTransfer = "failover: a transfer to a higher priority",
     }
 }

@@ -164,6 +164,9 @@ pub struct NodeStatus {
     /// A member whose history a quorum has contradicted, and that has not been removed or replaced since. It may have
     /// the only copy of acknowledged writes.
     pub diverged_peer: Option<NodeId>,
+    /// Whether the member cannot reach the leader or apply entries, although a quorum works. It then refuses
+    /// linearizable reads and writes.
+    pub is_stranded: bool,
 }
 
 impl NodeStatus {
@@ -188,6 +191,7 @@ impl NodeStatus {
             encryption: EncryptionStatus::default(),
             standing: Standing::default(),
             diverged_peer: None,
+            is_stranded: false,
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::subjects::Subject;
 use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 66] = [
+const INVARIANTS: [(&str, &str); 67] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("admission", "A member serves no client whose certificate or token is expired, revoked or untrusted."),
     ("alarm-exit", "Every alarm ends by the documented recipe, or by itself once its cause is gone."),
@@ -29,6 +29,7 @@ const INVARIANTS: [(&str, &str); 66] = [
     ("elections", "A term has at most one leader, elected by a quorum; each member casts one durable vote per term."),
     ("errors", "An error has a cause: it fits the request, and the role and phase of the member that returns it."),
     ("expect", "Outages, latencies and counts stay within the upper bounds of the scenario's [expect] section."),
+    ("failover", "Each election, transfer and refusal of a stranded member has a cause, and a lost leader is noticed."),
     ("fairness", "A well-behaved client keeps its latency, lease and watchers beside a greedy or stalled one."),
     ("flags", "A member's node has the settings that its flags specify."),
     ("goodput", "An overloaded cluster still completes most of its capacity, and recovers by itself."),

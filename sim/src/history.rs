@@ -111,8 +111,9 @@ pub enum Outcome {
 }
 
 /// Returns whether `status` guarantees that the request had no effect. The outcome of a write is indeterminate after
-/// `Unavailable` (contract, section 2), `DeadlineExceeded`, `Cancelled` and `Internal`, except for "unhealthy cluster".
+/// `Unavailable` (contract, section 2), `DeadlineExceeded`, `Cancelled` and `Internal`, except for "unhealthy cluster"
+/// and a stranded member's refusal.
 pub fn says_nothing_was_done(status: Status) -> bool {
-    status == Status::Unhealthy
+    matches!(status, Status::Unhealthy | Status::NotForwarded)
         || !matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Internal)
 }

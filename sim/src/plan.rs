@@ -117,7 +117,8 @@ impl Plan {
 
     /// Returns whether only the workload happens to the members.
     pub(crate) fn is_undisturbed(&self) -> bool {
-        self.faults.is_empty() && self.script.steps.is_empty() && self.members.is_none()
+        let has_true_reports = self.topology.link_reports.false_per_minute == 0;
+        self.faults.is_empty() && self.script.steps.is_empty() && self.members.is_none() && has_true_reports
     }
 
     /// Returns the members' configurations and those that steps give them.

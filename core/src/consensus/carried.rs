@@ -46,3 +46,8 @@ pub(crate) fn grants_vote(message: &[u8]) -> bool {
 pub(crate) fn is_request(message: &[u8]) -> bool {
     wire::decode(message).is_ok_and(|received| !is_response(&received.message))
 }
+
+/// Returns whether an encoded Raft message is a heartbeat, without processing it.
+pub(crate) fn is_heartbeat(message: &[u8]) -> bool {
+    wire::decode(message).is_ok_and(|received| received.message.msg_type == MessageType::MsgHeartbeat as i32)
+}

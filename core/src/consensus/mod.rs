@@ -16,6 +16,7 @@ mod outbox;
 mod proposing;
 mod repair;
 mod sending;
+mod suspicion;
 mod validate;
 mod wire;
 
@@ -25,7 +26,7 @@ use bytes::Bytes;
 use raft::eraftpb::{self, MessageType};
 use raft::{ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 
-pub(crate) use self::carried::{Carried, carried, grants_vote, is_request, requests_vote};
+pub(crate) use self::carried::{Carried, carried, grants_vote, is_heartbeat, is_request, requests_vote};
 pub(crate) use self::convert::entry_digest;
 use self::directories::Directories;
 use self::election::ElectionTimeouts;
@@ -33,6 +34,7 @@ use self::log_cache::LogCache;
 use self::outbox::{InFlight, Outbox};
 use self::repair::Repair;
 use self::sending::EncodedEntries;
+use self::suspicion::Suspicion;
 use crate::config::NodeConfig;
 use crate::log::{Entry, HardState, SnapshotMeta};
 use crate::node_status::Role;
@@ -148,6 +150,9 @@ pub(crate) struct Consensus {
     node: NodeId,
     boot: u64,
     timeouts: ElectionTimeouts,
+    /// See [`NodeConfig::leader_priority`]. raft-rs's own priority would refuse votes.
+    priority: u64,
+    suspicion: Option<Suspicion>,
     outbox: Outbox,
     outgoing: Vec<Outgoing>,
     /// A cache of recently encoded entries.
@@ -192,6 +197,8 @@ impl Consensus {
             node: config.node_id,
             boot: start.boot,
             timeouts: ElectionTimeouts::new(config.seed, config.node_id, start.boot, election_ticks),
+            priority: config.leader_priority,
+            suspicion: None,
             outbox: Outbox::new(hard_state, last),
             outgoing: Vec::new(),
             encoded: EncodedEntries::default(),
@@ -254,6 +261,16 @@ impl Consensus {
     /// Returns the index up to which the current log is durable, and the durable term and vote.
     pub(crate) fn durable(&self) -> (LogIndex, Term, NodeId) {
         self.outbox.durable()
+    }
+
+    /// Returns whether the current term and vote are durable.
+    pub(crate) fn is_vote_durable(&self) -> bool {
+        self.outbox.is_vote_durable(Term(self.raw.raft.term), NodeId(self.raw.raft.vote))
+    }
+
+    /// Returns the election timeout, in ticks.
+    pub(crate) fn election_ticks(&self) -> u64 {
+        self.raw.raft.election_timeout() as u64
     }
 
     /// Returns the applied index, with its term and configuration.
@@ -363,7 +380,7 @@ impl Consensus {
     /// Advances Raft's clock by one heartbeat interval. Does nothing while the member must not campaign, or while its
     /// election timer is paused for a slow disk.
     pub(crate) fn tick(&mut self) {
-        if self.installing.is_some() || self.could_win_unsynced() || self.is_repairing() || self.newcomer.is_some() {
+        if self.is_clock_stopped() {
             return;
         }
         if !self.counts(self.node) {
@@ -372,15 +389,20 @@ impl Consensus {
             return;
         }
         let leads = self.is_leader();
-        let SoftState { role, term, .. } = self.soft_state();
-        let has_voted = self.outbox.is_vote_durable(term, NodeId(self.raw.raft.vote));
-        if !leads && self.timeouts.tick_pause(has_voted, role == Role::Candidate) {
+        let is_candidate = self.raw.raft.state == StateRole::Candidate;
+        if !leads && self.timeouts.tick_pause(self.is_vote_durable(), is_candidate) {
             return;
         }
         if self.raw.tick() && !leads {
             self.timeouts.campaigned();
+            self.suspicion = None;
         }
         self.fix_election_timeout();
+        self.tick_suspicion();
+    }
+
+    fn is_clock_stopped(&self) -> bool {
+        self.installing.is_some() || self.could_win_unsynced() || self.is_repairing() || self.newcomer.is_some()
     }
 
     /// Validates an encoded Raft message from the peer `from`, and passes it to raft-rs.
@@ -420,6 +442,9 @@ impl Consensus {
         }
         if let Some(meta) = self.snapshot_to_fetch(message) {
             return Err(Rejected::NeedsSnapshot(Term(message.term), Box::new(meta)));
+        }
+        if self.suspicion.is_some() && !self.passes_ranking(message) {
+            return Ok(());
         }
         self.step(received.message);
         let mut payloads = received.payloads;
@@ -540,8 +565,7 @@ impl Consensus {
             self.begin_install(raw_ready, immediate, &mut ready);
             return Some(ready);
         }
-        let term = self.soft_state().term;
-        if self.outbox.is_vote_durable(term, NodeId(self.raw.raft.vote)) {
+        if self.is_vote_durable() {
             self.send(immediate);
             // A heartbeat response promises nothing about the log, so it does not wait for the fsync. With slow disks,
             // the leader would otherwise fail its quorum check.

@@ -36,7 +36,7 @@ impl Consensus {
 
     /// Returns whether a leadership transfer is in progress. No proposal is accepted until it succeeds or fails.
     pub(crate) fn is_transferring_leadership(&self) -> bool {
-        self.raw.raft.lead_transferee.is_some()
+        self.transferee().is_some()
     }
 
     /// Returns the target of the leadership transfer that is in progress.

@@ -94,7 +94,8 @@ impl Consensus {
     }
 
     /// Encodes raft-rs's messages as frames, including the data of their entries.
-    pub(super) fn frames(&mut self, messages: Vec<eraftpb::Message>) -> Vec<Outgoing> {
+    pub(super) fn frames(&mut self, mut messages: Vec<eraftpb::Message>) -> Vec<Outgoing> {
+        messages.iter_mut().for_each(|message| self.add_priority(message));
         let mut encoded = std::mem::take(&mut self.encoded);
         let frames = messages.iter().filter_map(|message| self.frame(message, &mut encoded)).collect();
         self.encoded = encoded;

@@ -191,6 +191,11 @@ statuses! {
     TimeoutConnectionLost => Unavailable, "etcdserver: request timed out, possibly due to connection lost";
     /// A member is close to its memory limit. etcd has no such error.
     NoMemory => ResourceExhausted, "etcdserver: a member is low on memory; delete keys and compact";
+    /// The member cannot reach the leader or apply entries, although a quorum works. etcd has no such error.
+    Stranded => Unavailable, "etcdserver: member is stranded; try another endpoint";
+    /// A stranded member refuses a write, which has no effect. The message is one of the two after which etcd's Go
+    /// client retries a write on another endpoint.
+    NotForwarded => Unavailable, "there is no connection available";
 }
 
 impl Status {

@@ -133,7 +133,8 @@ impl Conversation for Proclaim {
 
 /// Returns whether a write that failed with `why` may have been applied, or may still be (contract, section 2).
 fn may_have_applied(why: Status) -> bool {
-    matches!(why.code(), Code::Unavailable | Code::DeadlineExceeded) && why != Status::NoLeader
+    matches!(why.code(), Code::Unavailable | Code::DeadlineExceeded)
+        && !matches!(why, Status::NoLeader | Status::NotForwarded)
 }
 
 /// A `Resign` call, which deletes the leader's key if it is still the elected one, and succeeds either way.

@@ -126,6 +126,34 @@ pub struct Hello {
     /// which 0.5.0 ignores.
     #[prost(uint64, optional, tag = "15")]
     pub capacity_bytes: Option<u64>,
+    /// A hint, which 0.5.0 ignores.
+    #[prost(oneof = "hello::Signal", tags = "16, 17, 18, 19")]
+    pub signal: Option<hello::Signal>,
+}
+
+pub mod hello {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Oneof)]
+    pub enum Signal {
+        /// The sender has led this term, and has stepped down for lack of a quorum.
+        #[prost(uint64, tag = "16")]
+        Resigned(u64),
+        /// Asks for a report. A member that does not serve stays silent.
+        #[prost(message, tag = "17")]
+        QuorumQuery(()),
+        #[prost(message, tag = "18")]
+        QuorumReport(super::QuorumReport),
+        /// The sender is fit to lead, and has this priority.
+        #[prost(uint64, tag = "19")]
+        Priority(u64),
+    }
+}
+
+/// The sender is in touch with a leader, or is one, and applies its entries.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+pub struct QuorumReport {
+    /// The sender leads, and has had no frame of the recipient for an election timeout.
+    #[prost(bool, tag = "1")]
+    pub is_unheard: bool,
 }
 
 /// A quorum has contradicted the history of a member.

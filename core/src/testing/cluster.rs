@@ -39,6 +39,8 @@ pub struct Cluster {
     pub held: Vec<bool>,
     /// Per member, whether the disk is full.
     pub full: Vec<bool>,
+    /// The links that deliver nothing, each from one member to another.
+    pub cuts: Vec<(usize, usize)>,
     /// The capacity of each disk, in bytes.
     pub room_bytes: usize,
     /// The duration of every fsync. Later operations on the same disk thread wait for it, as in the server.
@@ -121,6 +123,7 @@ impl Cluster {
             writes: 0,
             held: vec![false; size],
             full: vec![false; size],
+            cuts: Vec::new(),
             room_bytes: usize::MAX,
             sync_ms: 0,
             later: BTreeMap::new(),
@@ -389,7 +392,7 @@ impl Cluster {
             match effect {
                 Effect::Send { to, kind, frame } => {
                     let to = to.0 as usize - 1;
-                    if to >= self.nodes.len() {
+                    if to >= self.nodes.len() || self.cuts.contains(&(at, to)) {
                         continue;
                     }
                     for _ in 0..(self.filter)(kind) {

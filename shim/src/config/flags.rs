@@ -122,6 +122,11 @@ flags! {
     "hold-cluster-version", "false",
         "Keep the cluster version after an upgrade, so that it can be rolled back. `etcdctl downgrade cancel` \
          finalizes the upgrade";
+    "leader-priority", "0",
+        "A leader transfers its leadership to a healthy voter with a higher priority. Any voter can still be \
+         elected. A number, or a list such as m1=2,m2=1, in which an unlisted member has 0";
+    "disconnect-when-stranded", "false",
+        "Close and refuse gRPC connections while this member cannot serve and a quorum can, so that clients move";
     "max-learners", "1", "Maximum number of learners in the cluster";
     "strict-reconfig-check", "true", "Reject membership changes that could cause quorum loss";
 
@@ -294,6 +299,7 @@ const SWITCHES: &[&str] = &[
     "auto-tls",
     "client-cert-auth",
     "compact-hash-check-enabled",
+    "disconnect-when-stranded",
     "discovery-insecure-skip-tls-verify",
     "discovery-insecure-transport",
     "enable-console",

@@ -97,6 +97,10 @@ pub struct Config {
     pub holds_version: bool,
     /// Whether a member whose data is lost or beyond repair rejoins its cluster by itself.
     pub replaces_itself: bool,
+    /// `--leader-priority`.
+    pub leader_priority: u64,
+    /// `--disconnect-when-stranded`.
+    pub disconnects_when_stranded: bool,
     /// `--compress-values`.
     pub compresses_values: bool,
     /// Whether to reject membership changes that could cause quorum loss.
@@ -255,6 +259,8 @@ impl Config {
             seeks_promotion: switch(given, "auto-promote-learner")?,
             holds_version: switch(given, "hold-cluster-version")?,
             replaces_itself: switch(given, "auto-replace")?,
+            leader_priority: leader_priority(given)?,
+            disconnects_when_stranded: switch(given, "disconnect-when-stranded")?,
             compresses_values: switch(given, "compress-values")?,
             strict_reconfiguration: switch(given, "strict-reconfig-check")?,
             learners_max: usize_of(number(given, "max-learners", 0, u64::from(u32::MAX))?),
@@ -341,6 +347,7 @@ impl Config {
             client_urls: self.advertise_client_urls.iter().map(Url::to_string).collect(),
             heartbeat_interval: self.heartbeat_interval,
             election_timeout: self.election_timeout,
+            leader_priority: self.leader_priority,
             checkpoint_entries: self.snapshot_count,
             catchup_entries: self.catchup_entries,
             quota_bytes: self.quota_bytes,
@@ -409,6 +416,24 @@ fn number(given: &FlagValues, name: &'static str, min: u64, max: u64) -> Result<
         _ if max == u64::MAX => Err(invalid(name, format!("must be an integer of at least {min}, got {value:?}"))),
         _ => Err(invalid(name, format!("must be an integer from {min} to {max}, got {value:?}"))),
     }
+}
+
+/// Parses `--leader-priority`. With its list form, all members can have the same flags.
+fn leader_priority(given: &FlagValues) -> Result<u64, ConfigError> {
+    const FLAG: &str = "leader-priority";
+    let value = text(given, FLAG);
+    if !value.contains('=') {
+        return number(given, FLAG, 0, u64::from(u32::MAX));
+    }
+    let mut own = 0;
+    for item in value.split(',') {
+        let pair = item.split_once('=').and_then(|(name, priority)| Some((name, priority.parse::<u32>().ok()?)));
+        let (name, priority) = pair.ok_or_else(|| invalid(FLAG, format!("must list NAME=NUMBER, got {item:?}")))?;
+        if name.trim() == text(given, "name") {
+            own = priority.into();
+        }
+    }
+    Ok(own)
 }
 
 /// Parses the threshold for logging slow requests. As in etcd, 0 selects the default.

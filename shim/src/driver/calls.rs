@@ -64,6 +64,8 @@ pub struct Calls {
     pub budgets: Budgets,
     /// Whether clients are served only while authentication is enabled.
     pub requires_auth: bool,
+    /// Whether a stranded member closes and refuses gRPC connections.
+    pub disconnects_when_stranded: bool,
 }
 
 /// A read that the node has authorized and that is not executed yet.
@@ -153,12 +155,27 @@ impl Calls {
             streams_free: Arc::new(Semaphore::new(budgets.watch_streams)),
             budgets,
             requires_auth: false,
+            disconnects_when_stranded: false,
         }
     }
 
     /// Returns whether no client may be served, because authentication is required and not enabled.
     pub fn awaits_auth(&self) -> bool {
         self.requires_auth && !self.published.auth_enabled()
+    }
+
+    /// Returns whether the member sends its clients away, because it is stranded.
+    pub(crate) fn is_disconnecting(&self) -> bool {
+        self.disconnects_when_stranded && self.status().is_stranded
+    }
+
+    /// Waits until [`Calls::is_disconnecting`] has this value.
+    pub(crate) async fn disconnecting_is(&self, wanted: bool) {
+        let has_changed = self.disconnects_when_stranded
+            && self.published.status().wait_for(|status| status.is_stranded == wanted).await.is_ok();
+        if wanted && !has_changed {
+            std::future::pending().await
+        }
     }
 
     /// Replaces the budgets, which are otherwise those without a memory limit.

@@ -39,6 +39,7 @@ fn status(leader: u64) -> NodeStatus {
         is_disk_full: false,
         standing: Default::default(),
         diverged_peer: None,
+        is_stranded: false,
         encryption: Default::default(),
     }
 }

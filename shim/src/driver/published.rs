@@ -180,7 +180,7 @@ impl Published {
         self.status.send_if_modified(|old| {
             let soft_state = |status: &NodeStatus| {
                 let NodeStatus { phase, role, term, leader, unheard, version, readiness, members, .. } = *status;
-                (phase, role, term, leader, unheard, version, readiness, members, status.encryption)
+                (phase, role, term, leader, unheard, version, readiness, members, status.encryption, status.is_stranded)
             };
             let changed = soft_state(old) != soft_state(&new);
             *old = new;

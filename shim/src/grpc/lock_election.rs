@@ -44,9 +44,14 @@ impl Services {
         tokio::select! {
             biased;
             // The sender is dropped without a result only when the runtime shuts down.
-            answer = answer => answer.unwrap_or(Err(Status::Stopped)).map_err(to_grpc),
+            answer = answer => match answer.unwrap_or(Err(Status::Stopped)) {
+                // An earlier request of this call may have had an effect, so the error must not invite a retry.
+                Err(Status::NotForwarded) => Err(to_grpc(Status::Stranded)),
+                answer => answer.map_err(to_grpc),
+            },
             // Returning drops the receiver, so the task cleans up as after a disconnect, while the node still runs.
             () = self.stops() => Err(status::to_grpc(Status::Stopped)),
+            () = self.calls.disconnecting_is(true) => Err(to_grpc(Status::Stranded)),
         }
     }
 

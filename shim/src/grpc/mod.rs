@@ -202,20 +202,22 @@ impl Services {
         Ok(())
     }
 
-    /// Waits until the server must end a stream, because the member stops or a required leader is lost. Returns the
-    /// status.
+    /// Waits until the server must end a stream, because the member stops or sends its clients away, or a required
+    /// leader is lost. Returns the status.
     async fn cut_off(&self, metadata: &CallMetadata) -> Status {
         let why = tokio::select! {
             biased;
             () = self.leadership.lost(), if metadata.wants_leader => api::Status::NoLeader,
             () = self.stops() => api::Status::Stopped,
+            () = self.calls.disconnecting_is(true) => api::Status::Stranded,
         };
         status::to_grpc(why)
     }
 
     /// Waits until the member stops, and returns the status with which to end a stream.
     async fn stopped(&self) -> Status {
-        self.cut_off(&CallMetadata::default()).await
+        self.stops().await;
+        status::to_grpc(api::Status::Stopped)
     }
 
     /// Waits until a shutdown is requested, or the node has halted or exited.

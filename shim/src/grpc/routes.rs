@@ -417,7 +417,14 @@ impl Service for Routes {
     }
 
     fn takes_calls(&self) -> bool {
-        self.services.calls.status().phase.takes_part() && !self.services.calls.awaits_auth()
+        let calls = &self.services.calls;
+        calls.status().phase.takes_part() && !calls.awaits_auth() && !calls.is_disconnecting()
+    }
+
+    async fn disconnects(&self) {
+        // A connection that was accepted meanwhile is a probe's, and must get its response.
+        self.services.calls.disconnecting_is(false).await;
+        self.services.calls.disconnecting_is(true).await;
     }
 
     fn is_refusing(&self) -> bool {

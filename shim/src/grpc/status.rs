@@ -22,6 +22,7 @@ mod tests {
             // In etcd, too, the errors about deadlines, locks, elections and passwords have no `etcdserver: ` prefix.
             let bare = [
                 "context deadline exceeded",
+                "there is no connection available",
                 "mutex: ",
                 "auth: ",
                 "bcrypt: ",

@@ -47,7 +47,9 @@ impl AuditEvent<'_> {
         let (user, from, AuditEvent { call, what, .. }) = (self.user(), origin(self.from), self);
         match outcome {
             Some(Ok(())) => tracing::info!(user, from, call, what, "audit: changed"),
-            Some(Err(why)) if why.code() != Code::Unavailable || why == Status::Unhealthy => {
+            Some(Err(why))
+                if why.code() != Code::Unavailable || matches!(why, Status::Unhealthy | Status::NotForwarded) =>
+            {
                 tracing::info!(user, from, call, what, error = why.message(), "audit: not changed");
             }
             _ => tracing::warn!(user, from, call, what, "audit: perhaps changed"),

@@ -16,7 +16,7 @@ use axum::Router;
 use detcd_core::api::{Caller, Request};
 use detcd_core::encryption::Keyring;
 use detcd_core::types::NodeId;
-use detcd_core::{Input, NodeStatus, Phase, Readiness, Role, Standing};
+use detcd_core::{Input, NodeConfig, NodeStatus, Phase, Readiness, Role, Standing};
 use detcd_wire::{ConnectionConfig, Memory, Server};
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use tokio::sync::{Semaphore, watch};
@@ -31,6 +31,7 @@ use crate::config::Config;
 use crate::config::recording::RecordConfig;
 use crate::config::tls::TlsConfig;
 use crate::disk::lost;
+use crate::driver::budgets::Budgets;
 use crate::driver::calls::Calls;
 use crate::driver::{End, Published};
 use crate::encryption::{self, Keys};
@@ -117,14 +118,7 @@ impl Member {
         let probe_ports = open(&host, "listen-metrics-urls", &config.listen_metrics_urls, &tls).await?;
         let client_addresses = client_ports.iter().filter_map(|port| port.listener.address()).collect();
         let recorder = config.record.as_ref().map(RecordConfig::begin).transpose().map_err(StartError::Recording)?;
-        let mut node_config = config.node_config(host.seed()?);
-        node_config.background_threads = host.threads().jobs;
-        node_config.batches_calls = true;
-        let budgets = fit_to_limit(&mut node_config, &config, &host);
-        if node_config.background_threads > 0 {
-            node_config.checkpoint_read_bytes = STARTUP_READ_BYTES;
-        }
-        host.simulated().inspect(|environment| environment.tune(&mut node_config));
+        let (node_config, budgets) = node_config(&config, &host)?;
 
         let node = Handles::new();
         let Handles { inbox, published, .. } = node.clone();
@@ -134,6 +128,7 @@ impl Member {
         let timeout = node_config.request_timeout();
         let mut calls = Calls::new(host.clone(), inbox, Arc::clone(&published), timeout, node_config.calls_waiting_max);
         calls.requires_auth = config.accounts.is_some();
+        calls.disconnects_when_stranded = config.disconnects_when_stranded;
         let calls = Arc::new(calls.with_budgets(budgets));
         let start = Start::new(config.clone(), dialer.clone(), links.starting())?;
         let mut tasks = start_peer_tasks(&config, &calls, links, peer_ports, &metrics);
@@ -310,6 +305,19 @@ impl Member {
         let (open, max) = &self.connections;
         let _ = self.host.within(DRAIN_TIME_MAX, open.acquire_many(*max)).await;
     }
+}
+
+/// Returns the node's configuration and the member's budgets, fitted to the host.
+fn node_config(config: &Config, host: &Host) -> io::Result<(NodeConfig, Budgets)> {
+    let mut node_config = config.node_config(host.seed()?);
+    node_config.background_threads = host.threads().jobs;
+    node_config.batches_calls = true;
+    let budgets = fit_to_limit(&mut node_config, config, host);
+    if node_config.background_threads > 0 {
+        node_config.checkpoint_read_bytes = STARTUP_READ_BYTES;
+    }
+    host.simulated().inspect(|environment| environment.tune(&mut node_config));
+    Ok((node_config, budgets))
 }
 
 /// Answers peers at once, but dials them only after a successful load.

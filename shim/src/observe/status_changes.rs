@@ -14,7 +14,7 @@ use crate::logging::advice::Impasse;
 use crate::logging::{limited, name_of};
 use crate::metrics::Metrics;
 
-/// Counts leader changes, and logs the cluster version, the encryption status and rejected peers.
+/// Counts leader changes, and logs the cluster version, the encryption status, rejected peers and being stranded.
 pub async fn log_changes(calls: Arc<Calls>, metrics: Metrics, holds_version: bool) {
     let published = calls.published();
     let mut status = published.status();
@@ -22,8 +22,13 @@ pub async fn log_changes(calls: Arc<Calls>, metrics: Metrics, holds_version: boo
     let mut logged_version = 0;
     let mut logged_rejection = None;
     let mut logged_encryption = EncryptionStatus::default();
+    let mut was_stranded = false;
     loop {
-        let NodeStatus { phase, leader, unheard: rejection, version, encryption, .. } = *status.borrow_and_update();
+        let current = *status.borrow_and_update();
+        let NodeStatus { phase, leader, unheard: rejection, version, encryption, .. } = current;
+        if std::mem::replace(&mut was_stranded, current.is_stranded) != current.is_stranded {
+            log_stranding(&current);
+        }
         if std::mem::replace(&mut logged_encryption, encryption) != encryption {
             encryption::log_status(encryption);
         }
@@ -68,6 +73,19 @@ pub(crate) async fn warn_if_alone(calls: Arc<Calls>) {
             "next-step" = impasse.advice(),
             "this member is a cluster of its own, although --initial-cluster lists others"
         );
+    }
+}
+
+fn log_stranding(status: &NodeStatus) {
+    if status.is_stranded {
+        let next_step = match status {
+            NodeStatus { is_disk_full: true, .. } => "free space on this member's disk",
+            NodeStatus { durable, last, .. } if durable < last => "check this member's disk",
+            _ => "check both directions of the link to the leader, unless this member is receiving a snapshot",
+        };
+        tracing::warn!("next-step" = next_step, "member is stranded; refusing linearizable reads and writes");
+    } else if status.phase.takes_part() {
+        tracing::info!("member is no longer stranded");
     }
 }
 

@@ -156,6 +156,11 @@ pub trait Service: Send + Sync + 'static {
         true
     }
 
+    /// Waits until an open connection must be shut down gracefully, although the server keeps running.
+    fn disconnects(&self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
     /// Returns whether new streams are rejected with REFUSED_STREAM, which tells clients that it is safe to retry
     /// elsewhere.
     fn is_refusing(&self) -> bool {

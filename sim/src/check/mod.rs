@@ -205,7 +205,7 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(errors::Errors::new(config)),
         Box::new(recovery::Recovery::new(config)),
         Box::new(progress::Progress::new(config)),
-        // It also reports as `timers`.
+        // It also reports as `timers` and `failover`.
         Box::new(requests::Requests::new(config)),
         Box::new(answers::Answers::new(config)),
         Box::new(responses::Responses::new(config)),
@@ -237,7 +237,10 @@ pub(crate) fn essential(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
 #[doc(hidden)]
 pub fn names() -> Vec<&'static str> {
     let all = all(&CheckConfig { token_ttl: Some(1), has_drills: true, ..CheckConfig::new(1) });
-    all.iter().map(|checker| checker.name()).chain([requests::TIMERS, archive::NAME, latency::NAME]).collect()
+    all.iter()
+        .map(|checker| checker.name())
+        .chain([requests::TIMERS, requests::FAILOVER, archive::NAME, latency::NAME])
+        .collect()
 }
 
 /// The kind of property that was violated.

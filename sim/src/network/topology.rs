@@ -11,7 +11,7 @@ use crate::scenario::{LinkSpec, NetworkSpec, Span};
 #[derive(Clone, Debug)]
 pub struct Topology {
     /// The links between machines, by sender and receiver.
-    pub(super) between: PerMachine<PerMachine<LinkOdds>>,
+    pub(crate) between: PerMachine<PerMachine<LinkOdds>>,
     /// The loss that `[network]` sets.
     pub(super) usual_loss_permille: u64,
     /// For each region with clients, the links to and from each machine. There is at least one.
@@ -20,6 +20,15 @@ pub struct Topology {
     neighbours: Vec<Vec<MachineId>>,
     /// How many bytes of bandwidth each byte of a snapshot takes.
     pub snapshot_scale: u64,
+    pub(crate) link_reports: LinkReportOdds,
+}
+
+/// How wrong the members' reports about their links are. `[network]` describes the fields.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkReportOdds {
+    pub reset_permille: u64,
+    pub lost_permille: u64,
+    pub false_per_minute: u64,
 }
 
 /// One end of a link.
@@ -86,6 +95,11 @@ impl Topology {
             clients: regions.map(of_clients).collect(),
             neighbours: Vec::new(),
             snapshot_scale: network.snapshot_scale.map_or(1, |span| pick(7, span)),
+            link_reports: LinkReportOdds {
+                reset_permille: network.reset_permille.map_or(0, |span| pick(8, span)),
+                lost_permille: network.lost_reports_permille.map_or(0, |span| pick(9, span)),
+                false_per_minute: network.false_reports_per_minute.map_or(0, |span| pick(14, span)),
+            },
         }
     }
 

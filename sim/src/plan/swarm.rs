@@ -144,6 +144,9 @@ impl Scenario {
             tail_us: Span::new(1_000, 50_000),
             loss_permille: Span::new(0, 10),
             duplicate_permille: Span::fixed(0),
+            reset_permille: None,
+            lost_reports_permille: None,
+            false_reports_per_minute: None,
             ..swarm_network(prng)
         });
         self.disk.get_or_insert_with(|| DiskSpec { damaged_members_max: None, ..swarm_disk(prng) });
@@ -400,6 +403,9 @@ fn swarm_network(prng: Prng) -> NetworkSpec {
         tail_us: Span::new(1_000, 200_000),
         loss_permille: if lossy { Span::new(1, 80) } else { Span::fixed(0) },
         duplicate_permille: if permille(nth(draw, 1), 500) { Span::new(1, 100) } else { Span::fixed(0) },
+        reset_permille: permille(nth(draw, 2), 400).then(|| Span::new(300, 1_000)),
+        lost_reports_permille: permille(nth(draw, 3), 300).then(|| Span::new(100, 1_000)),
+        false_reports_per_minute: permille(nth(draw, 4), 300).then(|| Span::new(5, 120)),
         ..NetworkSpec::default()
     }
 }

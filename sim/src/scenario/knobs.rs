@@ -69,6 +69,8 @@ knobs! {
     heartbeat_interval_ms in heartbeat_interval: 1..=MINUTE_MS, Cluster(0), By(HEARTBEAT, heartbeat);
     /// The election timeout. A follower waits between one and two times this long for a leader before it campaigns.
     election_timeout_ms in election_timeout: 2..=10 * MINUTE_MS, Cluster(1), By(1, election_timeout);
+    /// A leader transfers its leadership to a healthy voter with a higher priority.
+    leader_priority: 0..=u32::MAX as u64, Member(68), Sometimes(68, 250, [0, 2]);
     /// The size of a WAL segment.
     wal_segment_bytes: 1_024..=GIB, Member(2), Small(2, [1_024, 8 << 10], [1_024, 64 << 10]);
     /// The maximum number of WAL writes in flight.

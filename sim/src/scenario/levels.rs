@@ -93,6 +93,9 @@ pub const TABLE: &[(Features, [Support; 7], &str)] = &[
     (Settings(&["network.duplicate_permille",
                 "network.snapshot_scale"]),                 [YES, YES, NO,  NO,  OUT, OUT, OUT],
         "TCP carries bytes, not messages."),
+    (Settings(&["network.reset_permille", "network.lost_reports_permille",
+                "network.false_reports_per_minute"]),       [YES, YES, NO,  NO,  OUT, OUT, OUT],
+        "A real transport makes its own reports."),
     (Settings(&["[clock]", "disk.crash_keeps_permille", "disk.crash_tears_permille",
                 "disk.pages_permille"]),                    [YES, YES, YES, YES, YES, YES, OUT],
         "Real hosts are Linux's."),
@@ -133,9 +136,9 @@ pub const STEP_KNOB_FLAGS: [(&str, &str, &str); 3] = [
     ("learners_max", "max-learners", ""),
 ];
 
-/// Returns both of these lists.
+/// Returns both of these lists, and the knobs for which only detcd has a flag.
 pub fn knob_flags() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
-    KNOB_FLAGS.into_iter().chain(STEP_KNOB_FLAGS)
+    KNOB_FLAGS.into_iter().chain(STEP_KNOB_FLAGS).chain([("leader_priority", "leader-priority", "")])
 }
 
 impl Level {

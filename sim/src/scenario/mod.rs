@@ -266,6 +266,13 @@ section! {
         /// Each byte of a snapshot takes the bandwidth of this many, so that a small store transfers like a large one.
         /// Divide `knobs.checkpoint_chunk_bytes` by the same number to keep the size of a chunk.
         snapshot_scale: Option<Span> = None, 1..=1 << 20;
+        /// Out of 1,000 links that a partition cuts, how many are reported as down to their receiver, as when a proxy
+        /// resets the connections. The others fall silent.
+        reset_permille: Option<Span> = None, 0..=1_000;
+        /// Out of 1,000 peers of a member whose process ends, how many do not learn that their link is down.
+        lost_reports_permille: Option<Span> = None, 0..=1_000;
+        /// How often the links of one member are reported as down for up to three seconds, although they work.
+        false_reports_per_minute: Option<Span> = None, 0..=6_000;
     }
 }
 

@@ -61,10 +61,9 @@ fn a_scenario_that_names_no_nodes_is_refused() {
 }
 
 #[test]
-fn an_unknown_field_is_refused_with_line_and_choices() {
+fn an_unknown_field_is_refused_with_its_line_and_the_likeliest_choice() {
     let line = error(&GOOD.replace("loss_permille", "los_permille"));
-    assert!(line.starts_with("bad.toml:10: unknown field `los_permille`, expected one of"), "{line}");
-    assert!(line.contains("`loss_permille`"), "{line}");
+    assert_eq!(line, "bad.toml:10: unknown field `los_permille`; did you mean `loss_permille`?");
 }
 
 #[test]

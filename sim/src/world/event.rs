@@ -182,6 +182,12 @@ pub(super) enum Event {
         peer: MachineId,
         up: bool,
     },
+    /// Unlike a hint, this need not be true.
+    LinkReport {
+        machine: MachineId,
+        peer: MachineId,
+        up: bool,
+    },
     DiskDone {
         machine: MachineId,
         boot: u32,

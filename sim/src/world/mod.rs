@@ -167,6 +167,7 @@ impl<'a> World<'a> {
         }
         self.run.plan_op(0);
         self.schedule_faults();
+        self.schedule_false_link_reports();
     }
 
     /// Runs the simulation to its end.
@@ -241,6 +242,7 @@ impl<'a> World<'a> {
             }
             Event::KeysDue { machine } => self.reload_keys(machine),
             Event::LinkHint { machine, peer, up } => self.hint_arrives(machine, peer, up),
+            Event::LinkReport { machine, peer, up } => self.report_link(machine, peer, up),
             Event::DiskDone { machine, boot, op, reply, durable } => self.disk_done(machine, boot, op, reply, durable),
             Event::ReadDue { machine, boot, call, read } => self.read_due(machine, boot, call, &read),
             Event::JobDue { machine, boot, job } => self.job_due(machine, boot, job),

@@ -108,16 +108,17 @@ fn neither_distance_nor_a_low_arrival_rate_is_an_incident() {
 
 #[test]
 fn a_partial_incident_has_its_share_its_members_and_their_obstacle() {
-    for (fault, obstacle) in [
-        ("isolate m3 from m1", "could not reach the leader"),
-        ("isolate m3", "could not reach a quorum"),
-        ("pause m3", "was paused"),
-        ("client-cut m3", "was cut off from the clients"),
+    // A member that a peer can reach is stranded after three seconds, and its clients then retry elsewhere.
+    for (fault, obstacle, seconds) in [
+        ("isolate m3 from m1", "could not reach the leader", 3),
+        ("isolate m3", "could not reach a quorum", 10),
+        ("pause m3", "was paused", 10),
+        ("client-cut m3", "was cut off from the clients", 10),
     ] {
         let steps = format!("steps = ['move-leader m1', 'sleep 4s', '{fault} for 10s', 'sleep 15s']");
         let overview = overview_of(&format!("{steps}\nworkload = {{ preset = 'kubernetes', ops_per_second = 30 }}"), 1);
         let incident = overview.incidents.iter().max_by_key(|it| it.suffered()).expect("there is one");
-        assert!((9_000..11_000).contains(&incident.duration_ms) && incident.members == ["m3"], "{incident:?}");
+        assert!(incident.duration_ms.abs_diff(1_000 * seconds) < 1_000 && incident.members == ["m3"], "{incident:?}");
         assert!((25..40).contains(&(100 * incident.suffered() / incident.operations)), "{incident:?}");
         // The gaps in which the clients happened to ask only m3 are no outages.
         let [cause] = &incident.causes[..] else { panic!("{incident:?}") };

@@ -63,6 +63,7 @@ pub(crate) fn server(world: &World, machine: MachineId) -> Vec<String> {
         format!("--advertise-client-urls={scheme}://{client_address}"),
         format!("--heartbeat-interval={}", ms(node.heartbeat_interval)),
         format!("--election-timeout={}", ms(node.election_timeout)),
+        format!("--leader-priority={}", node.leader_priority),
         format!("--snapshot-count={}", node.checkpoint_entries),
         format!("--snapshot-catchup-entries={}", node.catchup_entries),
         format!("--quota-backend-bytes={}", node.quota_bytes),

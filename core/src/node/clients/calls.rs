@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 
 use crate::activity::CallProgress;
-use crate::contract::{Caller, Request, validate};
+use crate::contract::{Caller, Request, Status, validate};
 use crate::in_order::InOrder;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
+use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::time::Instant;
 use crate::types::CallId;
 
@@ -28,6 +29,8 @@ struct Call {
     state: CallState,
     /// Whether the call has been sent through a ReadIndex round to confirm NOSPACE or its cost.
     confirms_alarm: bool,
+    /// Whether it is a read that has been admitted, and waits for its read index.
+    is_confirming: bool,
 }
 
 /// Where a pending call is. Only a call that is `Sent` can have taken effect.
@@ -76,8 +79,9 @@ pub(crate) enum Kind {
 impl Calls {
     /// Registers a new pending call. It counts as `Sent`, unless `Member::admit` makes it wait or queues its proposal.
     pub(crate) fn begin(&mut self, call: CallId, caller: Caller, deadline: Instant, kind: Kind) {
-        let before =
-            self.pending.insert(call, Call { caller, deadline, kind, state: CallState::Sent, confirms_alarm: false });
+        let state = CallState::Sent;
+        let pending = Call { caller, deadline, kind, state, confirms_alarm: false, is_confirming: false };
+        let before = self.pending.insert(call, pending);
         assert!(before.is_none(), "call {call} is used twice");
         self.deadlines.insert((deadline, call));
     }
@@ -154,6 +158,24 @@ impl Calls {
         self.pending.get(call).is_some_and(|pending| pending.confirms_alarm)
     }
 
+    /// Notes that a pending call is a read that waits for its read index.
+    pub(crate) fn begin_confirming(&mut self, call: CallId) {
+        if let Some(pending) = self.pending.get_mut(call) {
+            pending.is_confirming = true;
+        }
+    }
+
+    /// Returns the calls that a stranded member refuses, each with its error and the sequence number of its queued
+    /// proposal. A write that is `Sent` may take effect, so it is not among them.
+    pub(crate) fn held(&self) -> Vec<(CallId, Status, Option<u64>)> {
+        let refusal = |(call, pending): (CallId, &Call)| match &pending.state {
+            CallState::Waiting(_, request) => Some((call, refusal_if_stranded(request)?, None)),
+            CallState::Queued(sequence) => Some((call, Status::NotForwarded, Some(*sequence))),
+            CallState::Sent => pending.is_confirming.then_some((call, Status::Stranded, None)),
+        };
+        self.pending.iter().filter_map(refusal).collect()
+    }
+
     /// Returns the client that made the call, or `Caller::Nobody` if the call is no longer pending.
     pub(crate) fn caller(&self, call: CallId) -> Caller {
         self.pending.get(call).map(|pending| pending.caller.clone()).unwrap_or_default()
@@ -192,4 +214,26 @@ pub(crate) fn needs_entry(request: &Request) -> bool {
         Request::Alarm(alarm) => alarm.action != i32::from(AlarmAction::Get),
         _ => request.is_write(),
     }
+}
+
+/// Returns the error with which a stranded member refuses a request, or `None` if it may still be able to serve it.
+/// A keepalive needs only the leader, so a bad disk does not hold it up.
+pub(crate) fn refusal_if_stranded(request: &Request) -> Option<Status> {
+    use Request::{Defragment, Downgrade, Hash, HashKv, LeaseKeepAlive, LeaseLeases, MoveLeader};
+    let is_served = match request {
+        _ if needs_entry(request) => return Some(Status::NotForwarded),
+        Request::Range(range) => range.serializable,
+        Request::Txn(txn) => validate::is_serializable(txn),
+        Request::MemberList(list) => !list.linearizable,
+        Downgrade(downgrade) => downgrade.action() == DowngradeAction::Cancel,
+        Request::Status(_)
+        | Defragment(_)
+        | Hash(_)
+        | HashKv(_)
+        | LeaseKeepAlive(_)
+        | LeaseLeases(_)
+        | MoveLeader(_) => true,
+        _ => false,
+    };
+    (!is_served).then_some(Status::Stranded)
 }

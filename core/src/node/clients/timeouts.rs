@@ -99,6 +99,16 @@ impl Clients {
         }
     }
 
+    /// Fails the calls that a stranded member holds, and that have had no effect.
+    pub(crate) fn refuse_held(&mut self, out: &mut Outputs) {
+        for (call, status, queued) in self.calls.held() {
+            if let Some(sequence) = queued {
+                self.proposals.remove(sequence);
+            }
+            self.reply(call, Err(status), out);
+        }
+    }
+
     /// Returns the timeout error for a call whose outcome the client must treat as unknown.
     fn timeout_of(&self, ctx: &NodeContext, log: &Log, kind: Kind) -> Status {
         match kind {

@@ -61,6 +61,12 @@ impl Log {
             || self.snapshot_refused_at.is_some_and(|last| last == self.consensus.last())
     }
 
+    /// Returns whether the log cannot grow, because what the leader has sent to continue it does not fit on the disk.
+    pub(crate) fn has_refused_next_entry(&self) -> bool {
+        let last = Some(self.consensus.last());
+        self.entries_refused_at == last && self.writer.lacks_space() || self.snapshot_refused_at == last
+    }
+
     /// Returns whether a leader should transfer leadership because its disk has no space for some proposals. Returns
     /// false for a while after a transfer, since the other disks may be full, too.
     pub(crate) fn should_transfer_for_disk_space(&self, ctx: &NodeContext) -> bool {

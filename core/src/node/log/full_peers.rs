@@ -61,6 +61,13 @@ impl Log {
         }
     }
 
+    /// Sends a hint about leadership. It also has the state of the disk, because 0.5.0 would otherwise read an empty
+    /// hello, which is how a removed member polls.
+    pub(crate) fn signal(&self, ctx: &NodeContext, to: NodeId, signal: pb::hello::Signal, out: &mut Outputs) {
+        let is_disk_full = Some(self.full_peers.has_reported);
+        ctx.send_peer(to, Body::Hello(pb::Hello { signal: Some(signal), is_disk_full, ..pb::Hello::default() }), out);
+    }
+
     /// Records a peer's report about its disk.
     pub(crate) fn on_disk_space_report(&mut self, ctx: &NodeContext, peers: &Peers, from: NodeId, is_full: bool) {
         if is_full {
@@ -72,12 +79,18 @@ impl Log {
     }
 
     /// Returns the target for a leadership transfer: preferably an eligible voter that has all committed entries and
-    /// has not reported a full disk. A full one would transfer leadership again, possibly back to this member.
+    /// has not reported a full disk, and of those one with the highest priority. A full one would transfer leadership
+    /// again, possibly back to this member.
     pub(super) fn best_successor_among(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let commit = self.consensus.commit();
         let is_current = |id: NodeId| self.consensus.matched(id).is_some_and(|(matched, _)| matched >= commit);
         let is_preferred = |id| is_eligible(id) && is_current(id) && !self.full_peers.reported_at.contains_key(&id);
-        self.consensus.best_successor_among(is_preferred).or_else(|| self.consensus.best_successor_among(&is_eligible))
+        let voters = self.consensus.applied().conf_state.voters.iter().copied();
+        let highest = voters.filter(|id| is_preferred(*id)).map(|id| self.priorities.of(id)).max();
+        let best =
+            self.consensus.best_successor_among(|id| is_preferred(id) && Some(self.priorities.of(id)) == highest);
+        best.or_else(|| self.consensus.best_successor_among(is_preferred))
+            .or_else(|| self.consensus.best_successor_among(&is_eligible))
     }
 
     /// Returns whether the other voters that have not reported a full disk are a quorum.

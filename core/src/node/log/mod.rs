@@ -5,6 +5,7 @@
 pub(crate) mod admission;
 pub(crate) mod disk_space;
 pub(crate) mod full_peers;
+mod priorities;
 mod short_learners;
 mod successors;
 pub(crate) mod writes;
@@ -22,6 +23,7 @@ use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::log::admission::{Delay, InFlight};
 use crate::node::log::full_peers::FullPeers;
+use crate::node::log::priorities::Priorities;
 use crate::node::log::short_learners::ShortLearners;
 use crate::node::log::successors::Successors;
 use crate::node::log::writes::WritesInFlight;
@@ -79,11 +81,14 @@ pub(crate) struct Log {
     pub(crate) lacks_reserve: bool,
     /// The last index at the time when a snapshot did not fit on the disk. The disk counts as full until it changes.
     pub(crate) snapshot_refused_at: Option<LogIndex>,
+    /// The last index at the time when the leader's entries did not fit.
+    pub(crate) entries_refused_at: Option<LogIndex>,
     /// Whether a proposal was rejected for lack of disk space since the last tick.
     lacked_space: bool,
     /// When this member last started a leadership transfer because its disk was stalled or full.
     transferred_at: Option<Instant>,
     successors: Successors,
+    priorities: Priorities,
     pub(crate) in_flight: InFlight,
     pub(crate) full_peers: FullPeers,
     short_learners: ShortLearners,
@@ -106,9 +111,11 @@ impl Log {
             has_refused_for_space: false,
             lacks_reserve: false,
             snapshot_refused_at: None,
+            entries_refused_at: None,
             lacked_space: false,
             transferred_at: None,
             successors: Successors::default(),
+            priorities: Priorities::default(),
             in_flight: InFlight::default(),
             full_peers: FullPeers::default(),
             short_learners: ShortLearners::default(),

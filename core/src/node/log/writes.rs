@@ -53,7 +53,7 @@ impl WritesInFlight {
     }
 
     /// Returns when the oldest outstanding write was submitted.
-    fn oldest(&self) -> Option<Instant> {
+    pub(crate) fn oldest(&self) -> Option<Instant> {
         self.open.front().map(|(_, at)| *at)
     }
 }

@@ -12,7 +12,7 @@ use crate::contract::{Caller, Request, Status};
 use crate::effect::{Effect, Outputs};
 use crate::mark::Mark;
 use crate::node::budget::Scan;
-use crate::node::clients::calls::{Kind, Reason, needs_entry};
+use crate::node::clients::calls::{Kind, Reason, needs_entry, refusal_if_stranded};
 use crate::node::clients::deferred::Deferred;
 use crate::node::maintenance::quota::{has_quota_alarm, reaches_quota};
 use crate::node::member::Member;
@@ -78,6 +78,7 @@ impl Member {
         out: &mut Outputs,
     ) -> Result<(), Blocked> {
         fail_if(self.is_known_to_differ() && uses_data(request), Status::Corrupt)?;
+        self.check_stranded(request)?;
         // A call that has waited for anything else has passed these. Repeating them could cost it a ReadIndex round.
         if matches!(waited_for, None | Some(Reason::Readiness | Reason::ReadIndex)) {
             self.check_readiness(request)?;
@@ -97,6 +98,14 @@ impl Member {
             self.check_quota(call, cost_bytes, kept_bytes > 0, out)?;
         }
         Ok(())
+    }
+
+    /// A stranded member would hold these requests until they time out (`stranded.rs`).
+    fn check_stranded(&self, request: &Request) -> Result<(), Blocked> {
+        if !self.stranding.is_stranded {
+            return Ok(());
+        }
+        refusal_if_stranded(request).map_or(Ok(()), |status| Err(Blocked::Fail(status)))
     }
 
     /// A restarted member must not serve state that is older than what it served before (`clients/deferred.rs`).

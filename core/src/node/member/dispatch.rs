@@ -26,6 +26,7 @@ impl Member {
             }
             Reading::Confirmed(request) => {
                 let since = self.log.consensus.soft_state().term;
+                self.clients.calls.begin_confirming(call);
                 self.await_read_index(call, Waiter::Read { call, request, since });
             }
         }
@@ -43,6 +44,7 @@ impl Member {
     }
 
     fn ask_time_to_live(&mut self, call: CallId, request: pb::LeaseTimeToLiveRequest, _: &mut Outputs) {
+        self.clients.calls.begin_confirming(call);
         self.await_read_index(call, Waiter::Lease { call, op: LeaseOp::TimeToLive(request) });
     }
 

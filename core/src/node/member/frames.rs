@@ -20,10 +20,14 @@ impl Member {
         if !self.check_identity(&speaker, to_directory, &body, out) {
             return;
         }
+        self.record_contact(from);
         self.postpone_exit(from, &body);
         self.abstain_if_possibly_wiped(&speaker, out);
         match body {
-            Body::Raft(bytes) => self.on_raft_message(from, bytes, out),
+            Body::Raft(bytes) => {
+                self.reply_if_held_up(from, &bytes, out);
+                self.on_raft_message(from, bytes, out);
+            }
             Body::Forward(request) => self.clients.on_forward_request(
                 &mut self.ctx,
                 &mut self.log,
@@ -37,6 +41,7 @@ impl Member {
             Body::SnapshotChunk(chunk) => self.snapshots.snapshot_chunk(&self.ctx, &mut self.log, from, chunk, out),
             Body::Unknown(report) => self.on_other_directory_bound(&speaker, report),
             Body::Hello(pb::Hello { is_removed: true, .. }) => self.on_removal_reported(from, out),
+            Body::Hello(pb::Hello { signal: Some(signal), .. }) => self.on_signal(from, signal, out),
             Body::Hello(pb::Hello { is_disk_full: Some(is_full), .. }) => {
                 self.log.on_disk_space_report(&self.ctx, &self.peers, from, is_full)
             }
@@ -70,6 +75,7 @@ impl Member {
         if self.log.writer.lacks_space() && !self.log.has_space_to_receive(&bytes) {
             // The WAL has no space for these entries, so they must not be acknowledged. The leader retries.
             self.log.has_refused_for_space = true;
+            self.log.entries_refused_at = Some(self.log.consensus.last());
             out.mark(Mark::EntriesWithoutRoom);
             return;
         }

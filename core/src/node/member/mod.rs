@@ -5,6 +5,7 @@ mod apply;
 mod authorization;
 mod dispatch;
 pub(super) mod diverged_peers;
+mod failover;
 mod frames;
 mod hashes;
 mod histories;
@@ -19,6 +20,7 @@ mod removal;
 mod settle;
 mod status;
 mod stopping;
+mod stranded;
 mod timers;
 mod upgrade;
 mod watch_streams;
@@ -38,12 +40,14 @@ use crate::node::context::{NodeContext, initial_sequence};
 use crate::node::log::Log;
 use crate::node::maintenance::Maintenance;
 use crate::node::member::diverged_peers::DivergedPeers;
+use crate::node::member::failover::Contact;
 use crate::node::member::histories::Histories;
 use crate::node::member::leadership_transfer::LeadershipTransfer;
 use crate::node::member::older_versions::AbstentionMarker;
 use crate::node::member::rekeying::Rekeying;
 use crate::node::member::removal::Leaving;
 use crate::node::member::stopping::Stopping;
+use crate::node::member::stranded::Stranding;
 use crate::node::peers::Peers;
 use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::checkpoint::Checkpoints;
@@ -99,6 +103,8 @@ pub(super) struct Member {
     pub(super) snapshots: Snapshots,
     pub(super) maintenance: Maintenance,
     peers: Peers,
+    contact: Contact,
+    stranding: Stranding,
     histories: Histories,
     diverged_peers: DivergedPeers,
     transfers: Vec<LeadershipTransfer>,
@@ -154,6 +160,8 @@ impl Member {
                 is_from_flags: start.is_from_flags,
             },
             peers: Peers::default(),
+            contact: Contact::default(),
+            stranding: Stranding::default(),
             histories: Histories::default(),
             diverged_peers: start.diverged_peers,
             transfers: Vec::new(),
@@ -296,6 +304,7 @@ impl Member {
 
     fn on_link(&mut self, peer: NodeId, up: bool, out: &mut Outputs) {
         self.clients.timeout_causes.link(peer, up, self.ctx.now);
+        self.watch_leader_link(peer, up);
         if up {
             self.store.send_state_digest(&self.ctx, &self.log, Some(peer), out);
         } else {

@@ -177,6 +177,7 @@ impl Member {
             self.snapshots.sending.forget_all(out);
         }
         if is_new_leader {
+            self.contact.begin_leading();
             self.clients.dedup.begin(term);
             self.clients.timeout_causes.begin_leading(self.ctx.now);
             self.store.leads_in = Some(term);

@@ -40,6 +40,7 @@ impl Member {
             encryption: self.rekeying.status(),
             standing: self.standing(),
             diverged_peer: self.diverged_peers.first(),
+            is_stranded: self.stranding.is_stranded,
         }
     }
 
@@ -91,6 +92,9 @@ impl Member {
         }
         if status.is_disk_full {
             errors.push(Status::DiskFull.message().to_string());
+        }
+        if status.is_stranded {
+            errors.push(Status::Stranded.message().to_string());
         }
         if self.is_short_of_memory {
             errors.push("the learner is short of memory, and has stopped replicating".to_string());

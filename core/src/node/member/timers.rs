@@ -24,8 +24,9 @@ struct Timer {
 
 /// All timers. The Raft tick comes first, because it can make a leader step down. The others are independent, but their
 /// order is the order of the effects, so changing it changes the simulator's digests.
-const TIMERS: [Timer; 13] = [
+const TIMERS: [Timer; 14] = [
     Timer { why: "raft tick", due_at: |member| Some(member.next_tick), run: Some(Member::tick) },
+    Timer { why: "lost link", due_at: |member| member.contact.suspect_at(), run: Some(Member::suspect_if_due) },
     Timer {
         why: "deadline of a call",
         due_at: |member| member.clients.calls.next_deadline(),
@@ -167,8 +168,10 @@ impl Member {
     }
 
     fn tick_log(&mut self, out: &mut Outputs) {
+        self.tick_raft(out);
+        self.tick_stranding(out);
         let Member { ctx, log, store, snapshots, peers, maintenance, .. } = self;
-        log.tick(ctx);
+        log.tick_priorities(ctx);
         log.step_down_if_blocked(ctx, peers, out);
         log.report_disk_space(ctx, true, out);
         log.transfer_leadership_if_stalled(ctx, out);

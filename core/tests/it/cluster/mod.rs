@@ -6,6 +6,7 @@ mod compaction;
 mod compression;
 mod costs;
 mod expiry;
+mod failover;
 mod full_disks;
 mod hashes;
 mod herds;

@@ -146,6 +146,8 @@ fn a_lagging_member_rejects_no_write_for_an_alarm_that_was_disarmed() {
     let lagging = (leader + 1) % 3;
     assert_eq!(cluster.ask(lagging, put("k", 1_000)), Err(Status::NoSpace));
     cluster.held[lagging] = true;
+    // Without reports of a quorum, it is not stranded.
+    cluster.filter(|kind| usize::from(kind != "hello"));
     assert!(cluster.ask(leader, alarm(AlarmAction::Deactivate, lagging as u64 + 1)).is_ok());
     assert_eq!(cluster.ask(lagging, put("k", 1_000)), Err(Status::DeadlineExceeded));
     assert_eq!(alarms(&mut cluster, leader), [0; 0]);

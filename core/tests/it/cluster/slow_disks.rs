@@ -137,6 +137,7 @@ fn a_follower_with_a_stalled_disk_queues_a_bounded_log_and_catches_up_later() {
     cluster.held[stalled] = false;
     let withheld = cluster.withheld[stalled].len();
     cluster.release(stalled, withheld);
+    cluster.run_ms(100);
     let Ok(Response::Range(range)) = cluster.ask(stalled, get("k")) else { panic!("it does not catch up") };
     assert_eq!(range.kvs[0].version, 200);
 }

@@ -191,6 +191,8 @@ fn a_use_of_a_token_outlasts_the_older_reports_that_its_member_applies_later() {
         cluster.run_ms(500);
         cluster.caller = Caller::Token("hash".into());
         cluster.held[behind] = true;
+        // Without reports of a quorum, it is not stranded.
+        cluster.filter(|kind| usize::from(kind != "hello"));
         cluster.ask(leader, get("key")).unwrap();
         cluster.run_ms(lag_ms);
         let call = cluster.call(behind, get("key"));

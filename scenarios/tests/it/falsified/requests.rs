@@ -2,7 +2,7 @@
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::types::NodeId;
-use detcd_core::{Effect, Phase, Readiness};
+use detcd_core::{Effect, Phase, Readiness, Role};
 use detcd_sim::check::{is_linearizable, monotonic_reads};
 use detcd_sim::disk::Disk;
 use detcd_sim::observe::{IoEvent, Observation, StepEnd};
@@ -10,7 +10,7 @@ use detcd_sim::observe::{IoEvent, Observation, StepEnd};
 use super::claim::{Applied, Part, Table, only, set};
 use super::facts::{Call, Facts};
 
-pub const PARTS: &[Part] = &[fields, local_requests, deadlines, restarts, missing_answers, bindings];
+pub const PARTS: &[Part] = &[fields, local_requests, deadlines, restarts, missing_answers, bindings, stranding];
 
 const CALM: &str = "
 nodes = 1
@@ -152,5 +152,12 @@ fn bindings(table: &mut Table) {
     claim.repeated().observation(|_, what, show| {
         let Observation::Io { machine, event: IoEvent::StepEnded(end) } = *what else { return None };
         show(Observation::Io { machine, event: IoEvent::StepEnded(&StepEnd { disk: &Disk::default(), ..*end }) })
+    });
+}
+
+fn stranding(table: &mut Table) {
+    table.select("failover", PARTITION);
+    table.forbids("1 Stranded members", "A member that no peer can reach is stranded.").step(|_, step| {
+        only(step.status.role == Role::PreCandidate).and_then(|()| set(&mut step.status.is_stranded, true))
     });
 }

@@ -84,7 +84,13 @@ impl<S: Service> Server<S> {
     where
         IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let mut stopping = pin!(stopping);
+        let mut stopping = pin!(async {
+            tokio::select! {
+                biased;
+                () = stopping => {}
+                () = self.service.disconnects() => {}
+            }
+        });
         let preface = tokio::select! {
             biased;
             preface = timeout(STALL_TIMEOUT, read_preface(&mut io)) => preface,

@@ -102,16 +102,19 @@ impl<D: Dialer> Pool<D> {
     async fn retry(&self, request: &Request, attempts: &Attempts) -> Outcome {
         loop {
             if let Some((machine, connection)) = self.connect(attempts).await {
-                attempts.was_sent.set(true);
+                let was_sent = attempts.was_sent.replace(true);
                 attempts.awaited.set(Some((machine, Health::Unavailable)));
                 let outcome = self.dialer.send(connection, request.clone()).await;
-                let is_answered = outcome != Outcome::Unknown;
+                let is_refused = outcome == Outcome::Failed(Status::NotForwarded);
+                let is_answered = outcome != Outcome::Unknown && !is_refused;
                 self.report(machine, if is_answered { Health::Serving } else { Health::Unavailable });
                 // The next connection logs in again.
                 if matches!(outcome, Outcome::Failed(status) if status.refuses_caller()) {
                     self.connections.borrow_mut().remove(&machine);
                 }
-                if is_answered || request.is_write() {
+                if is_refused {
+                    attempts.was_sent.set(was_sent);
+                } else if is_answered || request.is_write() {
                     return outcome;
                 }
             }

@@ -36,7 +36,7 @@ pub(super) struct CheckedCluster {
     pub leader: usize,
     /// What the network adds to the first byte of [`FRAGILE`] on its way to each member.
     pub damage: Vec<u8>,
-    /// The member to which the network loses all entries.
+    /// The member to which the network loses all entries, and the hellos that would strand it.
     pub lagging: Option<usize>,
     /// Whether hashes are computed only when their member calls them urgent, as a busy server nearly does.
     pub defers_hashes: bool,
@@ -351,6 +351,6 @@ impl CheckedCluster {
             damaged[offset] += self.damage[place];
             *frame = damaged.into();
         }
-        kind != "append" || self.lagging != Some(place)
+        !["append", "hello"].contains(&kind) || self.lagging != Some(place)
     }
 }

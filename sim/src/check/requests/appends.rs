@@ -37,7 +37,8 @@ impl Appends {
             self.waiting.clear();
             self.may_transfer = self.may_transfer && wants_transfer();
         }
-        self.may_transfer |= step.out.notes.contains(&Note::Mark(Mark::LeaderWithoutDisk.text()));
+        let transfers = [Mark::LeaderWithoutDisk, Mark::PriorityTransfer].map(|mark| Note::Mark(mark.text()));
+        self.may_transfer |= step.out.notes.iter().any(|note| transfers.contains(note));
         if self.waiting.is_empty() {
             return Ok(());
         }

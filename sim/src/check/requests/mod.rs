@@ -1,4 +1,4 @@
-//! The checkers `requests` and `timers`: a member does its work when it is due.
+//! The checkers `requests`, `timers` and `failover`: a member does its work when it is due.
 //!
 //! Every rule is about one member, and is stated in that member's own clock and steps: work that is due must be done by
 //! the end of the step, and work that becomes due later must be covered by the wakeup that the member requests. So no
@@ -10,10 +10,12 @@
 // `requests` requires: 1.5 Defragment; 2 Unavailable; 2 DeadlineExceeded; 4 Signals
 // `requests` forbids: 1 Readiness; 1 Duration of a write or a linearizable read; 1.1 Compact; 2 Unavailable
 // `requests` forbids: 2 DeadlineExceeded; 4 Signals
+// `failover` forbids: 1 Stranded members
 // `timers` requires: 1.6 Simple tokens; 4 Signals
 
 mod appends;
 mod calls;
+mod failover;
 mod forwards;
 mod reads;
 mod timers;
@@ -38,6 +40,7 @@ use crate::observe::{
 use appends::Appends;
 pub(super) use calls::is_timeout;
 use calls::{Call, Calls, Path};
+use failover::Failover;
 use forwards::Forwards;
 use reads::Reads;
 use timers::Timers;
@@ -45,6 +48,8 @@ use timers::Timers;
 const NAME: &str = "requests";
 /// The name under which the rules of `timers.rs` are reported.
 pub(super) const TIMERS: &str = "timers";
+/// The same for `failover.rs`.
+pub(super) const FAILOVER: &str = "failover";
 
 /// The boot count of a member, and the sequence number of its request or ReadIndex round.
 type RequestId = (u64, u64);
@@ -152,7 +157,7 @@ fn round_of(context: &[u8]) -> Option<RequestId> {
     Some((u64::from_le_bytes(*context.first_chunk()?), u64::from_le_bytes(*context.last_chunk()?)))
 }
 
-/// The state of both checkers for one incarnation of a member.
+/// The state of these checkers for one incarnation of a member.
 #[derive(Debug, Default)]
 struct Incarnation {
     /// The cause of the current step.
@@ -168,11 +173,13 @@ struct Incarnation {
     reads: Reads,
     forwards: Forwards,
     timers: Timers,
+    failover: Failover,
 }
 
 impl Incarnation {
     /// Records the input that the member is about to process.
-    fn record_input(&mut self, member: &MemberModel, &StepInput { now, input, frame, view, .. }: &StepInput<'_>) {
+    fn record_input(&mut self, member: &MemberModel, step: &StepInput<'_>) {
+        let &StepInput { now, input, frame, view, .. } = step;
         if let Input::DiskDone { result, .. } = input {
             self.timers.complete_disk_action(result.is_ok());
         }
@@ -183,6 +190,7 @@ impl Incarnation {
         }
         let status = &member.status;
         let Some(config) = member.config.as_ref().filter(|_| status.phase.takes_part()) else { return };
+        self.failover.record_input(member, step);
         match input {
             Input::CallBy { caller, call, deadline, request } => {
                 self.appends.may_transfer |= matches!(request, Request::MoveLeader(_));
@@ -266,7 +274,9 @@ impl Incarnation {
         self.calls.awaits_incarnation &= output.view.founding() == 0;
         self.calls.check(&step, output.view, excuses).map_err(unserved)?;
         self.reads.check(&step).map_err(unserved)?;
-        self.appends.check(&step, || self.may_be_removed || self.calls.has_transfer(), excuses).map_err(unserved)?;
+        let wants_transfer = || self.may_be_removed || self.calls.has_transfer();
+        self.appends.check(&step, wants_transfer, excuses).map_err(unserved)?;
+        self.failover.check(&step, cluster, wants_transfer).map_err(|what| what.by(machine).liveness(FAILOVER, at))?;
         self.forwards.check(&step).map_err(unserved)?;
         let timed = self.timers.check(&step, output, self.calls.is_empty(), excuses);
         timed.map_err(|what| what.by(machine).liveness(TIMERS, at))

@@ -4,7 +4,6 @@
 //! * A shutdown waits only for that, for the log to be applied, for pending calls and for the report of used tokens,
 //!   and at most two election timeouts. It ends when the last disk action has completed.
 //! * It does not end earlier while the use of a token is unreported (contract, section 1.6).
-//! * A follower does not campaign before the election timeout has passed.
 //! * Election timeouts are randomized again for each campaign (Raft thesis, section 3.4).
 //! * A member that has nothing to do does not ask to be woken at once.
 
@@ -12,7 +11,7 @@ use bytes::Bytes;
 use detcd_core::config::HEARTBEATS_PER_ELECTION_MIN;
 use detcd_core::time::nanos;
 use detcd_core::types::{LogIndex, NodeId};
-use detcd_core::{Effect, Instant, Note, Outputs, Phase, Role, StoreView};
+use detcd_core::{Effect, Instant, Note, Outputs, Phase, StoreView};
 
 use super::{Cause, Step};
 use crate::check::{Excuse, Excuses, Finding, Topic};
@@ -34,8 +33,6 @@ pub(super) struct Timers {
     has_transferred: bool,
     disk_actions: u64,
     has_disk_error: bool,
-    /// When the member began to follow its current leader.
-    follows_since: Option<Instant>,
     /// When the member last sent pre-votes, if its role and term have not changed since.
     campaigned_at: Option<Instant>,
     /// The last election timeout in heartbeat intervals, and how often in a row it has occurred.
@@ -81,7 +78,6 @@ impl Timers {
             self.has_transferred &= step.status.phase == Phase::Stopping;
             excuses.count_if(self.has_transferred && step.is_leader(), Excuse::LeadershipHandedBack);
             self.campaigned_at = None;
-            self.check_role_change(step)?;
         } else if let Cause::Response { from, acknowledged: index @ LogIndex(1..), .. } = step.cause {
             let known = self.acknowledged.entry(from).or_default();
             *known = index.max(*known);
@@ -103,23 +99,14 @@ impl Timers {
         step.stop.map_or(Ok(()), |stop| self.check_shutdown(step, output.view, stop, has_no_calls, excuses))
     }
 
-    /// The election timer restarts when a member learns of its leader. It counts whole heartbeat intervals, and the
-    /// first one may be almost over by then.
-    fn check_role_change(&mut self, step: &Step<'_>) -> Result<(), Finding> {
-        let since = std::mem::replace(&mut self.follows_since, step.follows().then_some(step.now));
-        let tick_ns = nanos(step.config.heartbeat_interval);
-        let ticks = nanos(step.config.election_timeout) / tick_ns;
-        let is_early = since.is_some_and(|since| nanos(step.now - since) + tick_ns < ticks * tick_ns);
-        if is_early && step.status.role == Role::PreCandidate {
-            return Err("campaigns before its election timeout".into());
-        }
-        Ok(())
-    }
-
     fn check_campaign(&mut self, step: &Step<'_>) -> Result<(), Finding> {
         let Some(before) = self.campaigned_at.replace(step.now) else { return Ok(()) };
         let tick_ns = nanos(step.config.heartbeat_interval);
         let ticks = (nanos(step.now - before) + tick_ns / 2) / tick_ns;
+        if ticks + 1 < nanos(step.config.election_timeout) / tick_ns {
+            // An early election repeats its requests. `failover` judges its cause.
+            return Ok(());
+        }
         self.timeouts = (ticks, if ticks == self.timeouts.0 { self.timeouts.1 + 1 } else { 1 });
         let has_choice = nanos(step.config.election_timeout) >= HEARTBEATS_PER_ELECTION_MIN * tick_ns;
         if has_choice && self.timeouts.1 >= EQUAL_TIMEOUTS_MAX {

@@ -79,6 +79,7 @@ pub(super) fn check_status(
         ("report of alarms", is_older || alarms.eq(view.alarms().into_iter().map(alarm_text))),
         ("report of a missing leader", reports(Status::NoLeader) == (response.leader == 0)),
         ("report of a full disk", [before.is_disk_full, after.is_disk_full].contains(&reports(Status::DiskFull))),
+        ("report of being stranded", [before.is_stranded, after.is_stranded].contains(&reports(Status::Stranded))),
     ];
     match fields.iter().find(|(_, is_right)| !is_right) {
         Some((field, _)) => Err(finding!("answers Status with a wrong {field}: {}", crate::terse::terse(response))),

@@ -11,7 +11,8 @@ const EVERYTHING: &str = "swarm = true\nreleases = {}\nserver = {}\nclock = {}\n
     phases.minority_left_behind_permille = 1\nusers.guests_permille = 1\ndisk.damaged_members_max = 1
     disk.intact_quorum_until_ms = 1\nphases.short_runs_permille = 1
     members = { late_start_ms = 1, old_members = 1, old_version = 3, upgrade_after_ms = 1, hold_permille = 1 }
-    network = { duplicate_permille = 1, snapshot_scale = 2 }\nknobs = { election_timeout_ms = 500, quota_bytes = 0 }
+    network.reset_permille = 1\nnetwork.lost_reports_permille = 1\nnetwork.false_reports_per_minute = 1
+    network.duplicate_permille = 1\nnetwork.snapshot_scale = 2\nknobs = { election_timeout_ms = 500, quota_bytes = 0 }
     expect = { failed_max = 0, marks = ['a'] }\nracks = { a = ['m1'], b = ['m2'] }
     [workload]\nregions = ['a', 'b']\nshort_deadlines_permille = 1\nstartup_probes_permille = 1
     mix = { alarm = 1, admin = 1 }\nlocks = { pause_permille = 1, service_permille = 1 }";

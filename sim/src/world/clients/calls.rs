@@ -18,6 +18,11 @@ use crate::world::event::{Answer, Departure, Event};
 /// TCP's minimum retransmission timeout on Linux.
 const RETRANSMIT_NS: u64 = 200 * MS;
 
+/// Returns whether an error ends an operation as failed. etcd's Go client retries a stranded member's refusal.
+fn is_final(status: Status) -> bool {
+    says_nothing_was_done(status) && status != Status::NotForwarded
+}
+
 impl ClientSide<'_, '_> {
     /// Queues a planned operation that is due.
     pub(in crate::world) fn op_due(&mut self, index: usize) {
@@ -147,7 +152,7 @@ impl ClientSide<'_, '_> {
         match answer {
             Answer::Result(result) if host.process.let_go(&from) => {
                 self.clients.all[client as usize].connected = Some(from.boot);
-                let is_unavailable = matches!(*result, Err(status) if !says_nothing_was_done(status));
+                let is_unavailable = matches!(*result, Err(status) if !is_final(status));
                 self.report_health(client, if is_unavailable { Health::Unavailable } else { Health::Serving });
                 match *result {
                     Ok(response) => self.end(client, Outcome::Ok(response)),
@@ -174,9 +179,9 @@ impl ClientSide<'_, '_> {
     fn failed(&mut self, client: u32, status: Status) {
         self.clients.all[client as usize].error = status.message();
         let open = self.clients.all[client as usize].open.as_ref().expect("an answer is for something");
-        if says_nothing_was_done(status) {
+        if is_final(status) {
             self.end(client, Outcome::Failed(status));
-        } else if !open.request.is_write() || status == Status::DeadlineExceeded {
+        } else if !open.request.is_write() || matches!(status, Status::DeadlineExceeded | Status::NotForwarded) {
             // For a write, this means that there was no leader to forward it to. etcd's Go client relies on that.
             let attempts = open.attempts;
             self.try_elsewhere(client, attempts, status);

@@ -3,6 +3,7 @@
 mod client_requests;
 pub(super) mod host;
 mod jobs;
+mod link_reports;
 pub(super) mod membership;
 mod probes;
 mod reads;

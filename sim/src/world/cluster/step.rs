@@ -339,18 +339,6 @@ impl World<'_> {
         }
     }
 
-    pub(in crate::world) fn hint_arrives(&mut self, machine: MachineId, peer: MachineId, up: bool) {
-        if self.cluster[machine].is_up()
-            && self.cluster[peer].is_up() == up
-            && !self.cluster.network.is_cut(peer, machine)
-        {
-            self.run.begin(tag::LINK, Some(machine));
-            self.run.record.number(peer.word());
-            self.run.record.number(u64::from(up));
-            self.step(machine, Input::Link { peer: self.cluster.members.on(peer), up });
-        }
-    }
-
     fn disk(&mut self, machine: MachineId, op: DiskOp, action: DiskAction) {
         if self.cluster[machine].faults.trigger.is_some() {
             self.fire_crash_trigger(machine, &action);

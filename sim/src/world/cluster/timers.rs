@@ -74,20 +74,6 @@ impl Cluster {
         }
     }
 
-    /// Schedules the link notifications for a member that has started or stopped.
-    pub fn hint_peers(&self, run: &mut Run<'_>, machine: MachineId, up: bool) {
-        for peer in self.machines() {
-            let draw = run.prng.draw(Domain::Message, &[machine.word(), peer.word(), run.now()]);
-            let wait_ns = MS + below(draw, 50 * MS);
-            if peer != machine {
-                run.after(wait_ns, Event::LinkHint { machine: peer, peer: machine, up });
-            }
-            if peer != machine && up {
-                run.after(wait_ns, Event::LinkHint { machine, peer, up });
-            }
-        }
-    }
-
     /// Returns the queue in which `event` must wait because its member is paused or busy, if it must.
     pub fn deferral_queue(&mut self, event: &Event, now: u64) -> Option<&mut VecDeque<Event>> {
         let machine = match event {
@@ -99,6 +85,7 @@ impl Cluster {
             | Event::Archiver { machine, .. }
             | Event::MemoryDue { machine, .. }
             | Event::LinkHint { machine, .. }
+            | Event::LinkReport { machine, .. }
             | Event::Arrive { machine, .. }
             | Event::Probe { machine, .. }
             | Event::Hangup { machine, .. }

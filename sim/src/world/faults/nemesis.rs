@@ -162,7 +162,7 @@ impl World<'_> {
         let host = &mut self.cluster[machine];
         match (fault.kind.victim(), fault.kind) {
             (Victim::Links, _) => {
-                self.cluster.network.set_cut(&strike.links, true);
+                self.set_cut(strike, true);
                 self.client_side().break_partitioned_streams();
                 self.run.record.fact(|facts| facts.cut.clone_from(&strike.links));
                 self.run.record.say(|| crate::describe::cut(&strike.links));
@@ -231,7 +231,7 @@ impl World<'_> {
     fn flap(&mut self, strike: &Strike, is_cut: bool) {
         let fault = strike.fault;
         if !self.run.plan.has_inert_faults {
-            self.cluster.network.set_cut(&strike.links, is_cut);
+            self.set_cut(strike, is_cut);
         }
         self.client_side().break_partitioned_streams();
         self.report_conditions();
@@ -267,7 +267,7 @@ impl World<'_> {
         let machine = strike.machine;
         let host = &mut self.cluster[machine];
         match kind {
-            _ if kind.cuts_links() => self.cluster.network.set_cut(&strike.links, false),
+            _ if kind.cuts_links() => self.set_cut(strike, false),
             FaultKind::Pause => {
                 let was_last_pause = host.faults.unpause();
                 if was_last_pause {

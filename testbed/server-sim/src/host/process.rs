@@ -261,7 +261,7 @@ impl Environment for Process {
         }
         check!(heartbeat_interval election_timeout checkpoint_entries catchup_entries sweep_interval compares_itself);
         check!(history_check_interval compaction_check_interval watch_progress_interval seeks_promotion);
-        check!(compresses_values strict_reconfiguration learners_max txn_ops_max);
+        check!(compresses_values strict_reconfiguration learners_max txn_ops_max leader_priority);
         macro_rules! copy {
             ($($field:ident)+) => { $(config.$field = planned.$field;)+ };
         }

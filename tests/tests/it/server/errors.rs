@@ -37,6 +37,9 @@ const ELSEWHERE: &[Status] = &[
     // Leaders that fail and links that break: the tests of core's members.
     Status::TimeoutLeaderFail,
     Status::TimeoutConnectionLost,
+    // Needs a cut link or a bad disk: the drill `stranded_member`.
+    Status::Stranded,
+    Status::NotForwarded,
     // Never returned: a read whose leader is gone is retried with the next leader.
     Status::LeaderChanged,
     // The Lock and Election services have tests of their own.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use detcd_core::log::EntryKind;
 use detcd_core::peer::{self, Body};
 use detcd_core::proto::detcdpeer as pb;
+use detcd_core::proto::detcdpeer::hello::Signal;
 use detcd_core::proto::etcdserverpb::InternalRaftRequest;
 use detcd_core::proto::raftpb;
 use detcd_core::types::{ClusterId, NodeId};
@@ -44,7 +45,7 @@ pub fn message(cluster: ClusterId, from: NodeId, to: NodeId, frame: &Bytes) -> M
             Message { kind, text }
         }
         Body::Unknown(unknown) => Message { kind, text: format!("directory={:x}", unknown.directory) },
-        Body::Hello(_) => Message { kind, text: String::new() },
+        Body::Hello(hello) => Message { kind, text: hello.signal.map_or(String::new(), signal_text) },
         Body::HashRequest(request) => Message { kind, text: format!("revision={}", request.revision) },
         Body::HashReply(reply) => {
             let (revision, compacted, hash) = (reply.revision, reply.compacted, reply.hash);
@@ -141,5 +142,14 @@ fn reply_text(reply: &pb::ForwardReply) -> String {
         Some(What::Lease(lease)) if !lease.found => format!("{base} no such lease read-index={}", lease.read_index),
         Some(What::Lease(lease)) => format!("{base} ttl={} read-index={}", lease.granted_ttl_s, lease.read_index),
         None => base,
+    }
+}
+
+fn signal_text(signal: Signal) -> String {
+    match signal {
+        Signal::Resigned(term) => format!("resigned t={term}"),
+        Signal::QuorumQuery(()) => "quorum?".into(),
+        Signal::QuorumReport(report) => if report.is_unheard { "quorum, unheard" } else { "quorum" }.into(),
+        Signal::Priority(priority) => format!("priority={priority}"),
     }
 }

@@ -5,6 +5,7 @@ mod advice;
 mod bootstrap;
 mod certificates;
 mod cluster;
+mod failover;
 mod files;
 mod flags;
 mod locks;
@@ -49,4 +50,5 @@ pub(super) const DRILLS: &[(&str, Body)] = drills![
     rescue::reconcile,
     rescue::newest_directory,
     rescue::database_copy,
+    failover::stranded_member,
 ];

@@ -1,0 +1,83 @@
+//! Drills of a stranded member, with and without `--disconnect-when-stranded` (contract, section 1).
+
+// `stranded_member` requires: 1 Stranded members
+// `stranded_member` forbids: 1 Stranded members
+
+use detcd_core::Role;
+use detcd_core::api::Status;
+use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use detcd_sim::machine::MachineId;
+
+use super::cluster::{Members, check_error, machines};
+use crate::clients::raw::{PUT, RANGE, WATCH};
+use crate::drills::{Drill, DrillResult};
+use crate::host::world::{SECOND, within};
+
+const STRANDED: &str = "member is stranded";
+
+/// A follower that cannot reach its leader refuses what it would hold. With the flag it sends its clients away.
+pub(super) async fn stranded_member(drill: &Drill) -> DrillResult {
+    let members = Members::new(drill);
+    let all @ [leader, follower, _] = machines();
+    let listing = members.listing(&all);
+    for machine in all {
+        members.spawn(machine, &format!("{listing} --leader-priority=unknown=2,{leader}=1"));
+    }
+    members.wait("the member with the highest priority does not lead", || members.leads(leader)).await?;
+    members.ready(follower).await?;
+    refuses_requests(&members, leader, follower).await?;
+    members.start(follower, &format!("{listing} --disconnect-when-stranded")).await?;
+    sends_clients_away(&members, leader, follower).await
+}
+
+async fn refuses_requests(members: &Members, leader: MachineId, follower: MachineId) -> DrillResult {
+    let session = members.session(follower).await?;
+    members.strand(leader, follower).await?;
+    let put = pb::PutRequest { key: "k".into(), ..Default::default() };
+    let refused = session.unary::<pb::PutResponse>(PUT, &put).await;
+    check_error("a put", refused, Status::NotForwarded.code(), Status::NotForwarded.message())?;
+    let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
+    let refused = session.unary::<pb::RangeResponse>(RANGE, &range).await;
+    check_error("a linearizable range", refused, Status::Stranded.code(), Status::Stranded.message())?;
+    session.unary::<pb::RangeResponse>(RANGE, &pb::RangeRequest { serializable: true, ..range }).await?;
+    let errors = members.status(follower).await?.errors;
+    ensure!(errors.iter().any(|error| error == Status::Stranded.message()), "Status has the errors {errors:?}");
+    members.reconnect(leader, follower).await?;
+    Ok(session.unary::<pb::PutResponse>(PUT, &put).await.map(drop)?)
+}
+
+async fn sends_clients_away(members: &Members, leader: MachineId, follower: MachineId) -> DrillResult {
+    let session = members.session(follower).await?;
+    let mut watch = session.open(WATCH).await?;
+    let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
+    watch.send(&pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    watch.receive::<pb::WatchResponse>().await?;
+    members.strand(leader, follower).await?;
+    let end = within(SECOND, watch.finish()).await;
+    ensure!(matches!(&end, Some(Err(end)) if end.is(Status::Stranded)), "a watch ends with {end:?}");
+    members.wait("a stranded member keeps a connection open", || session.is_closed()).await?;
+    ensure!(members.status(follower).await.is_err(), "a stranded member takes a new gRPC connection");
+    // Without a quorum there is no better member, so this one serves what it can.
+    members.probes().log.clear();
+    members.kill(leader);
+    members.kill(MachineId::at(2));
+    members.wait("a survivor stays stranded", || !members.logged("no longer stranded").is_empty()).await?;
+    members.status(follower).await.map(drop)
+}
+
+impl Members {
+    fn leads(&self, machine: MachineId) -> bool {
+        self.world.lock().machines[machine].status.is_some_and(|status| status.role == Role::Leader)
+    }
+
+    async fn strand(&self, leader: MachineId, follower: MachineId) -> DrillResult {
+        self.probes().log.clear();
+        self.world.lock().tcp.network.set_cut(&[(leader, follower), (follower, leader)], true);
+        self.wait("a follower that is cut from its leader is not stranded", || !self.logged(STRANDED).is_empty()).await
+    }
+
+    async fn reconnect(&self, leader: MachineId, follower: MachineId) -> DrillResult {
+        self.world.lock().tcp.network.set_cut(&[(leader, follower), (follower, leader)], false);
+        self.wait("a follower stays stranded", || !self.logged("no longer stranded").is_empty()).await
+    }
+}
