@@ -83,6 +83,12 @@ spreading:
   # Also spread them evenly over the values of this node label, such as topology.kubernetes.io/zone.
   topologyKey: ""
 
+# The leader priority of each pod, by ordinal. The healthy pod with the highest one leads; further pods have 0. For two
+# zones with clients and an arbiter in a third, spread the pods over the zones, and give the arbiter's pod 0: [2, 1, 0].
+leaderPriorities: []
+# Whether a pod that cannot serve, although a quorum can, closes its clients' connections so that they move.
+disconnectWhenStranded: false
+
 monitoring:
   # A PodMonitor and a PrometheusRule for the Prometheus operator, and a ConfigMap for Grafana's sidecar.
   enabled: false

@@ -77,3 +77,8 @@ def test_a_user_is_declared_once(capfd):
     with pytest.raises(subprocess.CalledProcessError):
         render("auth.secret=s,auth.users[0].name=a,auth.users[1].name=a")
     assert "has a twice" in capfd.readouterr().err
+
+
+def test_each_pod_finds_its_leader_priority_under_its_name():
+    command = pod("fullnameOverride=db,leaderPriorities={2,1,0}")["containers"][0]["command"]
+    assert "--leader-priority=db-0=2,db-1=1,db-2=0" in command

@@ -153,6 +153,12 @@ spec:
         {{- if .Values.console }}
         - --enable-console
         {{- end }}
+        {{- with .Values.leaderPriorities }}
+        - --leader-priority={{ range $ordinal, $it := . }}{{ if $ordinal }},{{ end }}{{ $name }}-{{ $ordinal }}={{ int64 $it }}{{ end }}
+        {{- end }}
+        {{- if .Values.disconnectWhenStranded }}
+        - --disconnect-when-stranded
+        {{- end }}
         {{- range .Values.extraArgs }}
         - {{ quote . }}
         {{- end }}
