@@ -166,6 +166,7 @@ section_incidents() {
     local files server
     mapfile -t files < <(grep --files-with-matches '^steps = ' scenarios/{catalogue,tests}/*.toml)
     target/debug/detcd-sim run "${files[@]}" --set 'server={}' --seeds 2 --out target/ci/failures
+    mapfile -t files < <(grep --files-without-match '^# Only in simulation' "${files[@]}")
     # A backup needs etcdctl, and its restore on etcd needs etcdutl.
     local -x PATH=$PWD/target/ci/etcd:$PATH
     for server in target/debug/detcd target/ci/etcd/etcd; do
@@ -201,6 +202,21 @@ section_fidelity() {
     programs
     cargo build --locked --release --bin detcd
     python3 -B tests/procedures/fidelity.py target/debug/detcd-sim target/release/detcd
+}
+
+# What real clients see of a killed leader, beside etcd, and of a stranded member. FAILOVER_KILLS is 10 by default.
+section_failover() {
+    needs_etcd
+    needs_conda kubernetes-server=1.34.3
+    local missing=()
+    command -v javac >/dev/null || missing+=(default-jdk-headless)
+    command -v mvn >/dev/null || missing+=(maven)
+    apt_install "${missing[@]}"
+    cargo build --locked --release --bin detcd
+    etcd_go build -o "$PWD/target/ci/etcd/probe" ./probe
+    mvn --quiet --batch-mode --file tests/clients/java package
+    python3 -B tests/procedures/failover.py target/release/detcd target/ci/etcd/{etcd,probe} target/clients/java \
+        target/ci/kubernetes-server/bin "${FAILOVER_KILLS:-10}"
 }
 
 # Spans and metrics beside etcd's, profiles under load, and the parts of the memory against real leaks.

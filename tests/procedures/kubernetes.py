@@ -26,7 +26,9 @@ KINDS += [f"apis/example.com/v1/{SHOP}/widgets"]
 
 class Kubernetes:
     def __init__(self, url, ca):
-        self.url, self.context = url, ssl.create_default_context(cafile=ca)
+        self.url = url
+        self.ca = ca
+        self.context = ssl.create_default_context(cafile=ca)
 
     def call(self, path, body=None, method=None):
         headers = {"Authorization": "Bearer admin", "Content-Type": "application/json"}
@@ -66,8 +68,8 @@ class Kubernetes:
         wait_for("the pods", lambda: len(self.call(KINDS[4])["items"]) == 3)
 
 
-def control_plane(programs, folder, cluster):
-    """Starts a kube-apiserver, and the controllers that delete namespaces, create pods and collect garbage."""
+def api_server(programs, folder, cluster):
+    """Starts a kube-apiserver, and returns its client."""
     (port,), (ca, cert, key) = free_ports(1), certificate(folder / "tls")
     url = f"https://127.0.0.1:{port}"
     (folder / "tokens").write_text("admin,admin,admin,system:masters\n")
@@ -90,8 +92,14 @@ def control_plane(programs, folder, cluster):
     cluster.enter_context(Process(folder / "apiserver.log", *command)).start()
     kubernetes = Kubernetes(url, ca)
     wait_for("the kube-apiserver", lambda: "default" in kubernetes.namespaces())
+    return kubernetes
+
+
+def control_plane(programs, folder, cluster):
+    """Starts a kube-apiserver, and the controllers that delete namespaces, create pods and collect garbage."""
+    kubernetes = api_server(programs, folder, cluster)
     config = {
-        "clusters": [{"name": "a", "cluster": {"server": url, "certificate-authority": str(ca)}}],
+        "clusters": [{"name": "a", "cluster": {"server": kubernetes.url, "certificate-authority": str(kubernetes.ca)}}],
         "users": [{"name": "a", "user": {"token": "admin"}}],
         "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
         "current-context": "a",
