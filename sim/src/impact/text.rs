@@ -69,10 +69,12 @@ impl Impact {
 
     fn fmt_steps(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = self.steps.iter().map(|it| it.step.len()).max().unwrap_or(0).clamp(4, 48);
-        write!(f, "\n\nline        at  took ms  {:<width$}  {:<8}  result", "step", "on")?;
+        write!(f, "\n\nline        at     until  took ms  {:<width$}  {:<8}  result", "step", "on")?;
         self.steps.iter().try_for_each(|StepResult { line, step, start_ms, duration_ms, machines, result, .. }| {
             let at = self.zero().time(start_ms * MS);
-            write!(f, "\n{line:>4}  {at:>8}  {duration_ms:>7}  {step:<width$}  {:<8}  {result}", machines.join(","))
+            let until = self.zero().time((start_ms + duration_ms) * MS);
+            let on = machines.join(",");
+            write!(f, "\n{line:>4}  {at:>8}  {until:>8}  {duration_ms:>7}  {step:<width$}  {on:<8}  {result}")
         })
     }
 
