@@ -153,7 +153,7 @@ pub mod hello {
 pub struct QuorumReport {
     /// The sender leads, and has had no frame of the recipient for an election timeout.
     #[prost(bool, tag = "1")]
-    pub is_unheard: bool,
+    pub misses_replies: bool,
 }
 
 /// A quorum has contradicted the history of a member.

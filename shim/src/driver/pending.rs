@@ -39,12 +39,21 @@ pub(super) struct Pending {
     queues: [FairQueue<Box<Call>>; 2],
     commits: Commits,
     lacks_leader: bool,
+    /// A stranded node refuses requests at once, so they need no turn. Its forwarded writes may hold all turns.
+    is_stranded: bool,
 }
 
 impl Pending {
     pub fn new(calls_max: usize, limits: QueueLimits) -> Pending {
         let queues = [limits; 2].map(FairQueue::new);
-        Pending { calls: BTreeMap::new(), calls_max, queues, commits: Commits::default(), lacks_leader: false }
+        Pending {
+            calls: BTreeMap::new(),
+            calls_max,
+            queues,
+            commits: Commits::default(),
+            lacks_leader: false,
+            is_stranded: false,
+        }
     }
 
     pub fn set_memory(&mut self, memory: MemoryUse) {
@@ -69,7 +78,8 @@ impl Pending {
         published: &Published,
         now: Instant,
     ) -> Option<Input> {
-        let (call, deadline, demand) = (item.call, item.deadline, waiting.demand);
+        let Call { call, deadline, .. } = item;
+        let demand = if self.is_stranded { None } else { waiting.demand };
         let has_turn = demand.filter(|demand| self.queues[demand.class as usize].is_open());
         let ticket = has_turn.map(|demand| self.queues[demand.class as usize].admit(&demand, deadline.since(now), now));
         if self.lacks_leader
@@ -94,6 +104,9 @@ impl Pending {
 
     /// Returns the next waiting request that the node may have now, and refuses those that have waited too long.
     pub fn next(&mut self, published: &Published, now: Instant) -> Option<Input> {
+        if self.is_stranded {
+            return self.queues.iter_mut().find_map(|queue| queue.evict(true)).map(|queued| (*queued.item).into());
+        }
         loop {
             let (queued, outcome) = self.queues.iter_mut().find_map(|queue| queue.pop(now))?;
             if let Some(input) = self.leave_queue(queued, outcome, published, now) {
@@ -131,8 +144,9 @@ impl Pending {
         self.queues.iter_mut().for_each(|queue| queue.add_applied(entries, put_cost));
     }
 
-    /// Records the stages that requests have entered in the step at `now`.
+    /// Records the status after, and the stages that requests have entered in, the step at `now`.
     pub fn record_progress(&mut self, activity: &Activity, status: &NodeStatus, now: Instant) {
+        self.is_stranded = status.is_stranded;
         let lacks_leader = status.leader == NodeId(0);
         if std::mem::replace(&mut self.lacks_leader, lacks_leader) != lacks_leader {
             for stages in self.calls.values().flat_map(|(waiting, _)| &waiting.stages) {

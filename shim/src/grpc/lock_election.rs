@@ -44,14 +44,9 @@ impl Services {
         tokio::select! {
             biased;
             // The sender is dropped without a result only when the runtime shuts down.
-            answer = answer => match answer.unwrap_or(Err(Status::Stopped)) {
-                // An earlier request of this call may have had an effect, so the error must not invite a retry.
-                Err(Status::NotForwarded) => Err(to_grpc(Status::Stranded)),
-                answer => answer.map_err(to_grpc),
-            },
+            answer = answer => answer.unwrap_or(Err(Status::Stopped)).map_err(to_grpc),
             // Returning drops the receiver, so the task cleans up as after a disconnect, while the node still runs.
             () = self.stops() => Err(status::to_grpc(Status::Stopped)),
-            () = self.calls.disconnecting_is(true) => Err(to_grpc(Status::Stranded)),
         }
     }
 
@@ -131,6 +126,12 @@ async fn drive<C: Conversation>(
                     let received = tokio::select! {
                         biased;
                         received = watching.next() => received,
+                        // Only a wait is cut short. A write in flight may take effect, and so runs into its timeout.
+                        () = services.calls.disconnecting_is(true) => {
+                            drop(watching);
+                            drop(caller.send(Err(Status::Stranded)));
+                            return clean_up(services, metadata, is_enqueued, conversation.leave(), no_call()).await;
+                        }
                         () = caller.closed() => {
                             drop(watching);
                             return clean_up(services, metadata, is_enqueued, conversation.leave(), no_call()).await;
@@ -219,10 +220,12 @@ async fn send_leaders(observe: &mut Observe, leaders: &Leaders) {
 }
 
 /// Returns the gRPC status of a failed conversation. As in etcd, whose Lock and Election services pass on the errors of
-/// an internal client, the code is `Unknown`. Only `Stopped` keeps its code, so that clients fail over.
+/// an internal client, the code is `Unknown`. Only the errors after which clients should fail over keep theirs.
 fn to_grpc(why: Status) -> grpc::Status {
     match why {
         Status::Stopped => status::to_grpc(why),
+        // An earlier request of this call may have had an effect, so no client may retry it unasked.
+        Status::Stranded | Status::NotForwarded => status::to_grpc(Status::Stranded),
         _ => grpc::Status::new(grpc::Code::Unknown, why.message()),
     }
 }

@@ -15,7 +15,8 @@ use crate::types::{LogIndex, NodeId};
 /// A follower gets the leadership once it has claimed it, and kept up, for this many election timeouts.
 const STEADY_ELECTION_TIMEOUTS: u64 = 10;
 
-/// It gets it at most once in this many. It may be flapping, and a failed transfer blocks writes for an election timeout.
+/// A follower gets the leadership at most once in this many election timeouts. It may be flapping, and a failed
+/// transfer blocks writes for an election timeout.
 const PAUSE_ELECTION_TIMEOUTS: u32 = 60;
 
 /// What a member knows of its peers' priorities.
@@ -60,6 +61,12 @@ impl Log {
         {
             priorities.took_over_at.insert(leader, ctx.now);
         }
+    }
+
+    /// Records that the link to `peer` is down. Its claim no longer makes it the best successor.
+    pub(crate) fn on_link_down(&mut self, peer: NodeId) {
+        self.priorities.claims.remove(&peer);
+        self.consensus.unreachable(peer);
     }
 
     /// Returns whether this member would take part in an early election as a candidate.

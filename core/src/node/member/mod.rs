@@ -308,7 +308,7 @@ impl Member {
         if up {
             self.store.send_state_digest(&self.ctx, &self.log, Some(peer), out);
         } else {
-            self.log.consensus.unreachable(peer);
+            self.log.on_link_down(peer);
         }
     }
 

@@ -34,7 +34,7 @@ pub(super) struct Stranding {
     /// When each peer last reported a working quorum.
     reported_at: BTreeMap<NodeId, u64>,
     /// Until when it believes a leader's report that its frames do not arrive.
-    unheard_until: u64,
+    replies_missed_until: u64,
     /// Whether it has been unfit to lead at any tick since it last could claim its priority.
     was_unfit: bool,
 }
@@ -77,7 +77,7 @@ impl Member {
         if is_stranded {
             self.clients.refuse_held(out);
         }
-        self.report_unheard(out);
+        self.report_missing_replies(out);
         self.claim_priority(out);
     }
 
@@ -85,7 +85,7 @@ impl Member {
     fn is_in_touch(&self) -> bool {
         let leader = self.log.consensus.soft_state().leader;
         self.log.consensus.is_leader()
-            || self.silent_ticks(leader) == Some(0) && self.log.ticks >= self.stranding.unheard_until
+            || self.silent_ticks(leader) == Some(0) && self.log.ticks >= self.stranding.replies_missed_until
     }
 
     /// Returns whether the member has applied all that is committed, or is getting there without waiting for I/O.
@@ -116,33 +116,33 @@ impl Member {
         let has_leader = self.log.follows(&self.ctx) || consensus.leads_with_commit();
         let is_serving = self.stranding.trouble_ticks <= consensus.election_ticks() / 2 && !self.stranding.is_stranded;
         if has_leader && is_serving {
-            self.log.signal(&self.ctx, from, Signal::QuorumReport(pb::QuorumReport { is_unheard: false }), out);
+            self.log.signal(&self.ctx, from, Signal::QuorumReport(pb::QuorumReport { misses_replies: false }), out);
         }
     }
 
     pub(super) fn on_quorum_report(&mut self, from: NodeId, report: pb::QuorumReport) {
         self.stranding.reported_at.insert(from, self.log.ticks);
-        if report.is_unheard && from == self.log.consensus.soft_state().leader {
-            self.stranding.unheard_until = self.log.ticks + self.log.consensus.election_ticks().div_ceil(2);
+        if report.misses_replies && from == self.log.consensus.soft_state().leader {
+            self.stranding.replies_missed_until = self.log.ticks + self.log.consensus.election_ticks().div_ceil(2);
         }
     }
 
     /// On the leader, reports to the members that it does not hear. They may hear it, and so suspect nothing.
-    fn report_unheard(&self, out: &mut Outputs) {
+    fn report_missing_replies(&self, out: &mut Outputs) {
         let consensus = &self.log.consensus;
         if !consensus.leads_with_commit() {
             return;
         }
         let conf = &consensus.applied().conf_state;
         for &peer in conf.voters.iter().chain(&conf.learners) {
-            let is_unheard = self.silent_ticks(peer) >= Some(consensus.election_ticks());
-            if is_unheard && peer != self.ctx.config.node_id && self.peers.rejection_of(peer).is_none() {
-                self.log.signal(&self.ctx, peer, Signal::QuorumReport(pb::QuorumReport { is_unheard }), out);
+            let misses_replies = self.silent_ticks(peer) >= Some(consensus.election_ticks());
+            if misses_replies && peer != self.ctx.config.node_id && self.peers.rejection_of(peer).is_none() {
+                self.log.signal(&self.ctx, peer, Signal::QuorumReport(pb::QuorumReport { misses_replies }), out);
             }
         }
     }
 
-    /// Once in each election timeout, sends this member's priority to the leader, if it has been fit to lead throughout.
+    /// Once per election timeout, sends this member's priority to the leader, if it has been fit to lead throughout.
     /// A transfer skips the pre-vote, so the member first has to get replies from a quorum.
     fn claim_priority(&mut self, out: &mut Outputs) {
         let priority = self.ctx.config.leader_priority;
@@ -154,6 +154,8 @@ impl Member {
         let is_fit = self.log.follows(&self.ctx)
             && self.stranding.trouble_ticks <= timeout / 2
             && self.clients.deferred.readiness() == Readiness::Ready
+            && !self.is_known_to_differ()
+            && !self.maintenance.memory.is_low()
             && self.log.is_fit_for_transfer(&self.ctx);
         self.stranding.was_unfit |= !is_fit;
         if !self.log.ticks.is_multiple_of(timeout) || std::mem::take(&mut self.stranding.was_unfit) {

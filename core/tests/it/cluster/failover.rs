@@ -196,3 +196,19 @@ fn no_transfer_goes_to_a_member_that_is_slow_or_reaches_no_quorum() {
         assert!(leads(&cluster, preferred), "{is_slow}");
     }
 }
+
+#[test]
+fn a_stopping_leader_prefers_the_highest_priority_unless_its_link_is_down() {
+    for is_down in [false, true] {
+        let (mut cluster, ..) = settled(5, |config| config.leader_priority = config.node_id.0);
+        cluster.run_ms(15_000);
+        assert!(leads(&cluster, 4));
+        cluster.run_ms(3_000);
+        if is_down {
+            kill(&mut cluster, 3, &[4], 10);
+        }
+        cluster.input(4, Input::Stop);
+        cluster.run_ms(10);
+        assert!(leads(&cluster, if is_down { 2 } else { 3 }));
+    }
+}

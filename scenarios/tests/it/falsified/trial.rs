@@ -111,6 +111,8 @@ struct Instance {
 
 impl Instance {
     fn new(config: &CheckConfig, name: &str) -> Instance {
+        // One checker reports under both names.
+        let name = if name == "failover" { "requests" } else { name };
         let checker = check::all(config).into_iter().find(|it| it.name() == name).expect("the run has the checker");
         // A falsified step keeps the classification of the true one.
         let interest = checker.interest().and(Interest::MEMBERS);

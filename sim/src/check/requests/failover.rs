@@ -57,7 +57,7 @@ pub(super) struct Failover {
     reported_at: Option<u64>,
     full_at: Option<u64>,
     /// The tick count at which a leader last reported that it does not hear the member.
-    unheard_at: Option<u64>,
+    replies_missed_at: Option<u64>,
     applied_at: Option<Instant>,
     /// Since when it has both answered heartbeats and applied entries, and when that last had lasted for a while.
     serves_since: Option<Instant>,
@@ -115,8 +115,8 @@ impl Failover {
             }
             Signal::QuorumReport(report) => {
                 self.reported_at = Some(self.ticks);
-                if report.is_unheard {
-                    self.unheard_at = Some(self.ticks);
+                if report.misses_replies {
+                    self.replies_missed_at = Some(self.ticks);
                 }
             }
             _ => {}
@@ -223,7 +223,7 @@ impl Failover {
         }
         let interval = step.config.heartbeat_interval;
         let is_applying = self.applied_at.is_some_and(|at| step.now - at < 2 * interval);
-        if !is_applying || self.is_recent(step, self.unheard_at) {
+        if !is_applying || self.is_recent(step, self.replies_missed_at) {
             self.serves_since = None;
         } else if step.now - *self.serves_since.get_or_insert(step.now) >= 2 * interval {
             self.served_at = self.serves_since.replace(step.now);

@@ -67,7 +67,8 @@ fn a_level_rejects_what_it_cannot_do() {
 fn real_servers_name_the_sections_and_fields_that_they_leave_out() {
     let expected = "[archive] [clock] [members] [workload.locks] disk.crash_keeps_permille disk.crash_tears_permille \
         disk.damaged_members_max disk.intact_quorum_until_ms disk.pages_permille expect.marks knobs.quota_bytes \
-        network.duplicate_permille network.snapshot_scale phases.minority_left_behind_permille users.token_ttl_ms \
+        network.duplicate_permille network.false_reports_per_minute network.lost_reports_permille \
+        network.reset_permille network.snapshot_scale phases.minority_left_behind_permille users.token_ttl_ms \
         workload.mix.alarm workload.short_deadlines_permille workload.startup_probes_permille";
     assert_eq!(names(Level::Real, EVERYTHING).join(" "), expected);
 }
@@ -79,8 +80,8 @@ fn what_is_left_for_a_program_is_a_valid_scenario() {
     let (reduced, left_out) = scenario.for_program("");
     assert_eq!(reduced.problems(), []);
     let expected = "[archive], [expect] bounds, [members], [users], all but the first region of clients, \
-        damaged_members_max, duplicate_permille, intact_quorum_until_ms, minority_left_behind_permille, \
-        snapshot_scale";
+        damaged_members_max, duplicate_permille, false_reports_per_minute, intact_quorum_until_ms, \
+        lost_reports_permille, minority_left_behind_permille, reset_permille, snapshot_scale";
     assert_eq!(Vec::from_iter(left_out).join(", "), expected);
 }
 

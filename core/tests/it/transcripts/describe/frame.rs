@@ -149,7 +149,7 @@ fn signal_text(signal: Signal) -> String {
     match signal {
         Signal::Resigned(term) => format!("resigned t={term}"),
         Signal::QuorumQuery(()) => "quorum?".into(),
-        Signal::QuorumReport(report) => if report.is_unheard { "quorum, unheard" } else { "quorum" }.into(),
+        Signal::QuorumReport(report) => if report.misses_replies { "quorum, misses replies" } else { "quorum" }.into(),
         Signal::Priority(priority) => format!("priority={priority}"),
     }
 }

@@ -4,16 +4,19 @@
 // `stranded_member` forbids: 1 Stranded members
 
 use detcd_core::Role;
-use detcd_core::api::Status;
+use detcd_core::api::{Code, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use detcd_core::proto::v3lockpb::{LockRequest, LockResponse};
 use detcd_sim::machine::MachineId;
+use futures_util::future::{join, join_all};
 
-use super::cluster::{Members, check_error, machines};
-use crate::clients::raw::{PUT, RANGE, WATCH};
+use super::cluster::{Members, call, check_error, machines};
+use crate::clients::raw::{End, PUT, RANGE, WATCH};
 use crate::drills::{Drill, DrillResult};
-use crate::host::world::{SECOND, within};
+use crate::host::world::{SECOND, sleep, within};
 
-const STRANDED: &str = "member is stranded";
+/// More than fit into most admission windows, so that some wait for their turn.
+const EARLIER_PUTS: usize = 200;
 
 /// A follower that cannot reach its leader refuses what it would hold. With the flag it sends its clients away.
 pub(super) async fn stranded_member(drill: &Drill) -> DrillResult {
@@ -32,9 +35,22 @@ pub(super) async fn stranded_member(drill: &Drill) -> DrillResult {
 
 async fn refuses_requests(members: &Members, leader: MachineId, follower: MachineId) -> DrillResult {
     let session = members.session(follower).await?;
-    members.strand(leader, follower).await?;
+    members.cut(leader, follower);
     let put = pb::PutRequest { key: "k".into(), ..Default::default() };
-    let refused = session.unary::<pb::PutResponse>(PUT, &put).await;
+    let mut earlier = Vec::new();
+    for _ in 0..EARLIER_PUTS {
+        earlier.push(session.request(PUT, &put).await?);
+    }
+    members.wait_until_stranded().await?;
+    // The puts that were forwarded may still take effect, and wait for their timeout. The queued ones are refused.
+    let ends = join_all(earlier.iter_mut().map(|put| within(SECOND / 2, put.finish()))).await;
+    let other = ends.iter().flatten().find(|end| !matches!(end, Err(end) if end.is(Status::NotForwarded)));
+    ensure!(other.is_none(), "an earlier put ends with {other:?}");
+    let refused = ends.iter().flatten().count();
+    let fewest = usize::from(members.world.settings.admission_window < EARLIER_PUTS as u64);
+    ensure!((fewest..EARLIER_PUTS).contains(&refused), "{refused} of {EARLIER_PUTS} earlier puts are refused");
+    let refused = within(SECOND, session.unary::<pb::PutResponse>(PUT, &put)).await;
+    let refused = refused.ok_or_else(|| End::Malformed("a stranded member holds a put".into()))?;
     check_error("a put", refused, Status::NotForwarded.code(), Status::NotForwarded.message())?;
     let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
     let refused = session.unary::<pb::RangeResponse>(RANGE, &range).await;
@@ -52,7 +68,21 @@ async fn sends_clients_away(members: &Members, leader: MachineId, follower: Mach
     let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
     watch.send(&pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
     watch.receive::<pb::WatchResponse>().await?;
-    members.strand(leader, follower).await?;
+    let lock = |name: &'static str| {
+        let request = LockRequest { name: name.into(), lease: 0 };
+        let session = &session;
+        async move { call::<LockResponse>(session, "v3lockpb.Lock/Lock", &request).await }
+    };
+    lock("held").await?;
+    let forwarded = async {
+        sleep(SECOND / 2).await;
+        members.cut(leader, follower);
+        lock("free").await
+    };
+    let (waiting, forwarded) = join(lock("held"), forwarded).await;
+    check_error("a waiting lock", waiting, Code::Unavailable, Status::Stranded.message())?;
+    let has_timed_out = matches!(&forwarded, Err(End::Failed(_, message)) if message.contains("timed out"));
+    ensure!(has_timed_out, "a lock whose write was forwarded ends with {forwarded:?}");
     let end = within(SECOND, watch.finish()).await;
     ensure!(matches!(&end, Some(Err(end)) if end.is(Status::Stranded)), "a watch ends with {end:?}");
     members.wait("a stranded member keeps a connection open", || session.is_closed()).await?;
@@ -70,10 +100,14 @@ impl Members {
         self.world.lock().machines[machine].status.is_some_and(|status| status.role == Role::Leader)
     }
 
-    async fn strand(&self, leader: MachineId, follower: MachineId) -> DrillResult {
+    fn cut(&self, leader: MachineId, follower: MachineId) {
         self.probes().log.clear();
         self.world.lock().tcp.network.set_cut(&[(leader, follower), (follower, leader)], true);
-        self.wait("a follower that is cut from its leader is not stranded", || !self.logged(STRANDED).is_empty()).await
+    }
+
+    async fn wait_until_stranded(&self) -> DrillResult {
+        let is_stranded = || !self.logged("member is stranded").is_empty();
+        self.wait("a follower that is cut from its leader is not stranded", is_stranded).await
     }
 
     async fn reconnect(&self, leader: MachineId, follower: MachineId) -> DrillResult {
