@@ -52,7 +52,7 @@ DEFAULTS = {
 
 # Each has a title, its fields, and the field that is varied with its two values.
 SCENARIOS = [
-    ("The leader is killed", {"kind": "kill", "duration": "2.5s"}, "election_timeout", ["500ms", "1s"]),
+    ("The leader freezes for 2.5 s", {"kind": "pause", "duration": "2.5s"}, "election_timeout", ["500ms", "1s"]),
     ("The leader's region is cut off", {"kind": "isolate"}, "latency", ["25ms", "50ms"]),
     ("The leader freezes", {"kind": "pause"}, "balancer", ["nearest", "round-robin"]),
     ("The leader stops", {}, "kind", ["restart", "kill"]),
