@@ -44,6 +44,7 @@ impl Member {
             clients.reads.unpark_soon();
         }
         if let Some(call) = call {
+            self.stranding.own_entry_applied(entry.index);
             clients.calls.progress.push((call, CallProgress::Applied(entry.index)));
             clients.answer_applied(ctx, log, store, (call, command), outcome, out);
         }

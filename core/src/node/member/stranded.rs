@@ -40,6 +40,15 @@ pub(super) struct Stranding {
 }
 
 impl Stranding {
+    /// Notes that the member has applied a proposal of its own, which proves that it reaches the leader and applies.
+    /// The client of that write must not be refused next, so this does not wait for a tick.
+    pub(super) fn own_entry_applied(&mut self, index: LogIndex) {
+        if std::mem::take(&mut self.is_stranded) {
+            self.trouble_ticks = 0;
+            self.applied = index;
+        }
+    }
+
     /// Returns whether peers have kept reporting a working quorum. A single report may come from the first member to
     /// hear of a new leader, just before this one does.
     fn update_reports(&mut self, is_asking: bool, ticks: u64, timeout: u64) -> bool {

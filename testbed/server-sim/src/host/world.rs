@@ -297,7 +297,8 @@ impl World {
         let (members, leader, state) = (self.members(), self.leader(), self.lock());
         let leader_of = |machine: MachineId| state.machines[machine].status.map(|status| status.leader);
         let follows = |it: &MachineId| state.machines[*it].is_ready && leader_of(*it) == leader.and_then(leader_of);
-        members.iter().all(follows)
+        let is_stranded = |it: &MachineId| state.machines[*it].status.is_some_and(|status| status.is_stranded);
+        members.iter().all(follows) && !members.iter().any(is_stranded)
     }
 
     /// Returns whether any member has auto-compaction.
