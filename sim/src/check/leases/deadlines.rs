@@ -194,6 +194,9 @@ impl Member {
         leadership.is_loading &= wakeup <= now;
         if leadership.leases.len() > FEW_LEASES {
             self.excused_until = self.excused_until.max(now + SECOND);
+        } else if leadership.next_due <= now {
+            // Also while it is excused: by the end of that, the lease may have less than all of its time left.
+            leadership.leases.values_mut().for_each(|lease| lease.forget_skipped_checkpoint(now));
         }
         let is_excused = now < self.excused_until || self.is_leaving || leadership.is_loading;
         excuses.count_if(is_excused, Excuse::LeaseLateness);
@@ -316,10 +319,7 @@ impl Leadership {
             return Ok(());
         }
         self.next_due = Instant::NEVER;
-        for (id, lease) in &mut self.leases {
-            // A checkpoint is skipped if the lease has all of its time left, or none.
-            let is_skipped = !(1..lease.ttl_s).contains(&lease.remaining_s(now));
-            lease.checkpoint_due.take_if(|due| *due <= now && is_skipped);
+        for (id, lease) in &self.leases {
             let due = lease.next_due();
             if due <= now || due < wakeup {
                 let what = if due == lease.expiry_due { "expiry" } else { "checkpoint" };
@@ -348,6 +348,12 @@ impl Lease {
     /// Requires a checkpoint after `interval`, if more than that is left.
     fn schedule(&mut self, now: Instant, interval: Option<Duration>) {
         self.checkpoint_due = interval.map(|interval| now + interval).filter(|due| *due < self.deadline);
+    }
+
+    /// A checkpoint is skipped if the lease has all of its time left, or none.
+    fn forget_skipped_checkpoint(&mut self, now: Instant) {
+        let is_skipped = !(1..self.ttl_s).contains(&self.remaining_s(now));
+        self.checkpoint_due.take_if(|due| *due <= now && is_skipped);
     }
 
     fn next_due(&self) -> Instant {
