@@ -253,6 +253,7 @@ pub fn op(command: &Command<'_>) -> &'static str {
         None if request.cluster_member_attr_set.is_some() => "ClusterMemberAttrSet",
         None if request.cluster_version.is_some() => "ClusterVersionSet",
         None if request.member_update.is_some() => "MemberUpdate",
+        None if request.standby.is_some() => "Standby",
         None => "Unknown",
     }
 }

@@ -58,7 +58,7 @@ pub const REVISIONS_EVERY: Duration = Duration::from_secs(300);
 
 /// The newest cluster version that this build supports. A cluster runs at a version that all its members support, and
 /// does not propose, send or write anything from a later version.
-pub const CLUSTER_VERSION: u64 = 6;
+pub const CLUSTER_VERSION: u64 = 7;
 
 /// detcd's own version. It is spelled out because responses contain it, so it belongs to the digest of the sources.
 pub const RELEASE: &str = "0.5.0";
@@ -86,6 +86,9 @@ pub(crate) const MEMORY_ALARM_SINCE: u64 = 5;
 
 /// The first cluster version in which an entry sweeps in proportion to its puts.
 pub(crate) const PROPORTIONAL_SWEEP_SINCE: u64 = 6;
+
+/// The first cluster version that has the entries of a standby.
+pub(crate) const STANDBY_SINCE: u64 = 7;
 
 /// The first cluster version in which members exchange key-value hashes.
 pub(crate) const HASH_EXCHANGE_SINCE: u64 = 3;

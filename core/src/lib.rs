@@ -63,6 +63,8 @@ pub mod seed;
 #[doc(hidden)]
 pub mod snapshot;
 #[doc(hidden)]
+pub mod standby;
+#[doc(hidden)]
 pub mod start;
 #[doc(hidden)]
 pub mod state_machine;

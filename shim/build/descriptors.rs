@@ -18,8 +18,8 @@ use syn::{Attribute, Expr, Ident, Item, ItemEnum, ItemMod, ItemStruct, LitInt, L
 /// The protobuf packages of the client API, in dependency order.
 const PACKAGES: [&str; 5] = ["mvccpb", "authpb", "etcdserverpb", "v3lockpb", "v3electionpb"];
 
-/// The file with the messages of log entries, which are not part of the client API.
-const ENTRIES: &str = "entry.rs";
+/// The files with the messages of log entries, which are not part of the client API.
+const ENTRIES: [&str; 2] = ["entry.rs", "standby.rs"];
 
 /// The items parsed from the Rust files of one protobuf package.
 #[derive(Default)]
@@ -111,7 +111,7 @@ impl Package {
         let files = match fs::read_dir(folder.join(name)) {
             Ok(entries) => entries
                 .map(|entry| entry.expect("the folder can be read").path())
-                .filter(|file| !file.ends_with(ENTRIES))
+                .filter(|file| !ENTRIES.iter().any(|name| file.ends_with(name)))
                 .collect(),
             Err(_) => vec![folder.join(name).with_extension("rs")],
         };

@@ -38,6 +38,7 @@ const WINDOW_BYTES: u32 = 8 << 20;
 const PREFIX_BYTES: usize = 5;
 
 /// Validated [`ClientFlags`].
+#[derive(Clone)]
 pub(crate) struct Endpoints {
     pub host: Host,
     pub tls: Arc<Tls>,
@@ -176,10 +177,15 @@ pub(crate) struct Client {
 impl Client {
     /// Makes a unary call of a method such as `KV/Range`. It logs in again if the token is no longer valid.
     pub async fn call<R: Message + Default>(&self, method: &str, request: &impl Message) -> Result<R, CallError> {
-        match self.call_once(method, request).await {
+        self.call_at(&format!("/etcdserverpb.{method}"), request).await
+    }
+
+    /// Like [`Client::call`], with the whole path of the method.
+    pub async fn call_at<R: Message + Default>(&self, path: &str, request: &impl Message) -> Result<R, CallError> {
+        match self.call_once(path, request).await {
             Err(error) if error.is(Status::InvalidAuthToken) || error.is(Status::AuthOldRevision) => {
                 self.log_in().await?;
-                self.call_once(method, request).await
+                self.call_once(path, request).await
             }
             result => result,
         }
@@ -197,14 +203,27 @@ impl Client {
 
     /// Returns the cluster's history, unless the server does not say it, as etcd does not.
     pub async fn history(&self) -> Option<History> {
+        self.host.within(RESPONSE_TIMEOUT, self.ask_for_history()).await?.ok()?
+    }
+
+    /// Like [`Client::history`], without a timeout. Fails if the server sends no response at all.
+    pub async fn ask_for_history(&self) -> io::Result<Option<History>> {
         let request = http::Request::get(format!("{}{HISTORY_PATH}", self.origin()));
-        let request = request.body(StreamBody::new(stream::empty().boxed())).ok()?;
-        let exchange = async {
-            let body = self.sender.clone().send_request(request).await.ok()?.into_body();
-            let text = http_body_util::Limited::new(body, 64).collect().await.ok()?.to_bytes();
-            History::parse(str::from_utf8(&text).ok()?.trim_end())
-        };
-        self.host.within(RESPONSE_TIMEOUT, exchange).await?
+        let request = request.body(StreamBody::new(stream::empty().boxed())).map_err(io::Error::other)?;
+        let body = self.sender.clone().send_request(request).await.map_err(cause)?.into_body();
+        let text = http_body_util::Limited::new(body, 64).collect().await.map(|it| it.to_bytes()).unwrap_or_default();
+        Ok(str::from_utf8(&text).ok().and_then(|text| History::parse(text.trim_end())))
+    }
+
+    /// Returns the header of a linearizable read, which has the cluster's current revision.
+    pub async fn current(&self) -> Result<pb::ResponseHeader, CallError> {
+        let request = pb::RangeRequest { key: "\0".into(), count_only: true, ..Default::default() };
+        Ok(self.call::<pb::RangeResponse>("KV/Range", &request).await?.header.unwrap_or_default())
+    }
+
+    /// Returns the member's status.
+    pub async fn status(&self) -> Result<pb::StatusResponse, CallError> {
+        self.call("Maintenance/Status", &pb::StatusRequest {}).await
     }
 
     fn origin(&self) -> String {
@@ -214,8 +233,8 @@ impl Client {
         }
     }
 
-    async fn call_once<R: Message + Default>(&self, method: &str, request: &impl Message) -> Result<R, CallError> {
-        let mut responses = self.stream(method, stream::iter([request.encode_to_vec()]).boxed()).await?;
+    async fn call_once<R: Message + Default>(&self, path: &str, request: &impl Message) -> Result<R, CallError> {
+        let mut responses = self.stream_at(path, stream::iter([request.encode_to_vec()]).boxed()).await?;
         let response = responses.next().await?;
         responses.next().await?;
         response.ok_or_else(|| CallError::new(&self.url, "the call ended without a response"))
@@ -226,7 +245,7 @@ impl Client {
         let Some((name, password)) = self.login.clone() else { return Ok(()) };
         self.token.lock().unwrap_or_else(PoisonError::into_inner).take();
         let request = pb::AuthenticateRequest { name, password };
-        match self.call_once::<pb::AuthenticateResponse>("Auth/Authenticate", &request).await {
+        match self.call_once::<pb::AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", &request).await {
             Ok(response) => *self.token.lock().unwrap_or_else(PoisonError::into_inner) = Some(response.token),
             Err(error) if error.is(Status::AuthNotEnabled) => {}
             Err(error) => return Err(error),
@@ -278,6 +297,7 @@ impl Client {
             body,
             buffer: BytesMut::new(),
             bytes_max: usize::MAX,
+            timeout: RESPONSE_TIMEOUT,
             trailers: head.headers,
             message: PhantomData,
         })
@@ -292,6 +312,8 @@ pub(crate) struct Responses<R> {
     buffer: BytesMut,
     /// A longer response is an error.
     pub bytes_max: usize,
+    /// How long the server may be silent.
+    pub timeout: Duration,
     /// At first the headers, which have the status if there is no response.
     trailers: HeaderMap,
     message: PhantomData<R>,
@@ -314,7 +336,7 @@ impl<R: Message + Default> Responses<R> {
                 let message = format!("the response has more than {} bytes", self.bytes_max);
                 return Err(CallError::new(&self.url, message).with_code(Code::ResourceExhausted));
             }
-            let frame = self.host.within(RESPONSE_TIMEOUT, self.body.frame()).await;
+            let frame = self.host.within(self.timeout, self.body.frame()).await;
             let Some(frame) = frame.ok_or_else(timed_out).map_err(failure)? else {
                 return self.status().map(|()| None);
             };

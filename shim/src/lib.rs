@@ -59,6 +59,7 @@ mod pki;
 pub mod process;
 mod recovery;
 mod released;
+mod standby;
 mod traces;
 #[doc(hidden)]
 pub mod users;

@@ -46,6 +46,7 @@ fn main() -> ExitCode {
         Ok(Command::Undelete(args)) => conclude(detcd::undelete::undelete(&args).map(|()| String::new())),
         Ok(Command::ArchiveNow(args)) => conclude(detcd::archive_now::archive_now(&args)),
         Ok(Command::Migrate(args)) => conclude(detcd::migrate::migrate(&args)),
+        Ok(Command::Takeover(args)) => conclude(detcd::takeover::takeover(&args)),
         Ok(Command::Reconcile(args)) => conclude(detcd::reconcile::reconcile(&args)),
         Ok(Command::Gateway(args)) => proxy(args),
         Ok(Command::Top(args)) => top(&args),

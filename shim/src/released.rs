@@ -1,7 +1,7 @@
 //! The paths by which the binary, sibling crates and released versions name internal items.
 
 pub use crate::commands::{
-    archive_now, check_certs, migrate, reconcile, tcp_proxy, tcp_proxy as gateway, top, undelete, verify,
+    archive_now, check_certs, migrate, reconcile, takeover, tcp_proxy, tcp_proxy as gateway, top, undelete, verify,
 };
 pub use crate::config::arguments::ClientFlags;
 pub use crate::config::backups::ArchiveSettings;

@@ -14,10 +14,15 @@ use crate::types::Revision;
 /// Fails if the file that `read` reads is not a valid backup.
 #[doc(hidden)]
 pub fn hash_kv_in_etcd(read: ReadAt<'_>, restored: &StoreView) -> Result<u32, RestoreError> {
+    Ok(hash_with_markers(&restored.store.mvcc, restored.revision(), &bumps(read)?))
+}
+
+/// Returns the revisions at which a backup has the marker of a bump.
+pub(super) fn bumps(read: ReadAt<'_>) -> Result<Vec<Revision>, RestoreError> {
     let mut markers = Vec::new();
     each(&Reader::open(read)?, KEYS, &mut |key, value| {
         markers.extend(key.first_chunk().filter(|_| value.is_empty()).map(|it| Revision::from_be_bytes(*it)));
         Ok(())
     })?;
-    Ok(hash_with_markers(&restored.store.mvcc, &markers))
+    Ok(markers)
 }

@@ -11,6 +11,7 @@ mod inspect;
 mod read;
 mod replay;
 mod restore;
+mod seed;
 mod source;
 mod survivor;
 #[cfg(test)]
@@ -44,6 +45,8 @@ pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect, inspect_revi
 pub use self::inspect::{Lineage, inspect_outline};
 pub use self::read::ReadAt;
 pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore, restore_with_warnings};
+#[doc(hidden)]
+pub use self::seed::{seed_standby, users_of_backup};
 pub use self::source::{Source, is_unused_database, term_of_backup};
 pub use self::survivor::Survivor;
 pub use self::write::{Perform, write_member, write_member_after};

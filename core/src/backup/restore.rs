@@ -288,7 +288,7 @@ pub(super) fn auth_scalars(file: &Reader<'_>) -> Result<(bool, u64), RestoreErro
 }
 
 /// Reads the users and roles. Backups contain no tokens, so clients have to log in again.
-fn users(file: &Reader<'_>, warnings: &mut Vec<RestoreWarning>) -> Result<Auth, RestoreError> {
+pub(super) fn users(file: &Reader<'_>, warnings: &mut Vec<RestoreWarning>) -> Result<Auth, RestoreError> {
     let damaged = || RestoreError::Damaged("invalid users or roles");
     let (is_enabled, stored_revision) = auth_scalars(file)?;
     // Here, revision 1 means that there never was a user. etcd may have users that predate auth revisions.

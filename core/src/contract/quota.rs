@@ -2,6 +2,7 @@
 
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::proto::mvccpb::event::EventType;
 
 /// The quota cost of a put on top of its key and value, in bytes.
 const PUT_BYTES: i64 = 256;
@@ -36,6 +37,13 @@ pub fn of_put_bytes(contents: usize) -> i64 {
 pub fn of_txn(request: &pb::TxnRequest) -> i64 {
     let branch = |operations: &[pb::RequestOp]| operations.iter().map(of_operation).sum::<i64>();
     branch(&request.success).max(branch(&request.failure))
+}
+
+/// Returns the quota cost of the puts in a revision of a standby's source, in bytes.
+pub(crate) fn of_standby(request: &pb::StandbyRequest) -> i64 {
+    let Some(pb::StandbyChange::Revision(revision)) = &request.change else { return 0 };
+    let puts = revision.events.iter().filter(|event| event.r#type() == EventType::Put).flat_map(|event| &event.kv);
+    puts.map(|kv| of_put_bytes(kv.key.len() + kv.value.len())).sum()
 }
 
 fn of_operation(operation: &pb::RequestOp) -> i64 {

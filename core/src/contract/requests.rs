@@ -110,6 +110,8 @@ macro_rules! requests {
                 reads, for root_or_its_holders, checked by anything, costs nothing, answered by view role_get;
             role_list: RoleList(AuthRoleListRequest => AuthRoleListResponse)
                 reads, for root, checked by anything, costs nothing, answered by view role_list;
+            standby: Standby(StandbyRequest => StandbyResponse)
+                writes, for root, checked by anything, costs of_standby, answered by log standby;
         }
     };
 }

@@ -196,6 +196,14 @@ statuses! {
     /// A stranded member refuses a write, which has no effect. The message is one of the two after which etcd's Go
     /// client retries a write on another endpoint.
     NotForwarded => Unavailable, "there is no connection available";
+    /// The cluster follows another one, which has the current data. etcd has no such error.
+    Standby => FailedPrecondition, "etcdserver: cluster is a standby; it serves only serializable reads and watches";
+    /// A change for a standby has reached a cluster that is none, or is no longer one. etcd has no such error.
+    NotStandby => FailedPrecondition, "etcdserver: cluster is not a standby";
+    /// A change for a standby was made for another revision or takeover, or for a standby that still follows.
+    StandbyOutdated => FailedPrecondition, "etcdserver: the standby has changed meanwhile";
+    /// An event of the source contradicts the standby's data.
+    StandbyDiverged => FailedPrecondition, "etcdserver: an event of the source does not continue the standby's data";
 }
 
 impl Status {

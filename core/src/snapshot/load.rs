@@ -12,8 +12,8 @@ use super::prepare::{KnownBases, prepare, prepare_form};
 use super::records::{Form, decode_position, decode_record};
 use super::skim::Skim;
 use super::{
-    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_VERSION_1, MAGIC_WITH_USERS,
-    PAYLOAD_BYTES_MAX, SnapshotError, auth,
+    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_STANDBY, MAGIC_OF_VERSION_1,
+    MAGIC_WITH_USERS, PAYLOAD_BYTES_MAX, SnapshotError, auth,
 };
 use crate::config::{Member, NodeConfig};
 use crate::digest::Digest;
@@ -59,6 +59,12 @@ pub fn read_header(bytes: &[u8]) -> Result<SnapshotHeader, SnapshotError> {
         }
         None => Err(SnapshotError::Incomplete),
     }
+}
+
+/// Returns the cluster that a snapshot's cluster is a standby of, given the start of the snapshot.
+pub(crate) fn read_standby_source(bytes: &[u8]) -> Option<ClusterId> {
+    let (_, store) = decode_header(split_chunk(bytes, 0, 0).ok()??.payload)?;
+    Some(ClusterId(store.standby?.source))
 }
 
 /// Loads a snapshot incrementally from slices of any size. It validates every length, checksum, sort order and count.
@@ -345,6 +351,7 @@ impl Assembly {
             alarms: Alarms::default(),
             members: Members::founded_by(members),
             auth: Arc::new(auth),
+            standby: None,
         };
         let header = SnapshotHeader { cluster_id, meta };
         Assembly(Progress::new(header, store), None)
@@ -603,7 +610,8 @@ pub(super) fn split_chained_chunk(
 fn unknown_header(payload: &[u8]) -> SnapshotError {
     let [name @ .., newest] = MAGIC_COMPRESSED;
     let format = payload.strip_prefix(&[ChunkKind::Header as u8]).and_then(|rest| rest.strip_prefix(name)?.first());
-    if format > Some(newest) { SnapshotError::NewerFormat } else { SnapshotError::NotASnapshot }
+    let is_newer = format > Some(newest) && format != MAGIC_OF_STANDBY.last();
+    if is_newer { SnapshotError::NewerFormat } else { SnapshotError::NotASnapshot }
 }
 
 fn decode_header(payload: &[u8]) -> Option<(SnapshotHeader, Store)> {
@@ -611,7 +619,12 @@ fn decode_header(payload: &[u8]) -> Option<(SnapshotHeader, Store)> {
     if decoder.u8()? != ChunkKind::Header as u8 {
         return None;
     }
-    let magic = decoder.take(MAGIC.len())?;
+    let mut magic = decoder.take(MAGIC.len())?;
+    let mut standby = None;
+    if magic == MAGIC_OF_STANDBY {
+        standby = Some(Arc::new(pb::StandbyState::decode(decoder.string()?).ok()?));
+        magic = decoder.take(MAGIC.len())?;
+    }
     if magic != MAGIC && magic != MAGIC_OF_VERSION_1 && magic != MAGIC_WITH_USERS && magic != MAGIC_COMPRESSED {
         return None;
     }
@@ -645,6 +658,7 @@ fn decode_header(payload: &[u8]) -> Option<(SnapshotHeader, Store)> {
         alarms,
         members,
         auth: Arc::new(auth),
+        standby,
     };
     Some((SnapshotHeader { cluster_id, meta: SnapshotMeta { index, term, conf_state } }, store))
 }

@@ -31,7 +31,7 @@ use crate::types::ClusterId;
 
 pub(crate) use file_name::RESERVE_FILE;
 pub use file_name::{CHECKPOINT_DIR, checkpoint_name, parse_checkpoint_name};
-pub(crate) use load::Assembly;
+pub(crate) use load::{Assembly, read_standby_source};
 pub use load::{SnapshotHeader, SnapshotLoader, read_header};
 pub use sealed::CheckpointLoader;
 pub(crate) use sealed::{CheckpointSealer, SEALED_MAGIC};
@@ -59,6 +59,9 @@ const MAGIC_WITH_USERS: &[u8; 8] = b"detcdck5";
 
 /// The magic bytes of a state with compressed values. A flag in the header says whether it has users.
 const MAGIC_COMPRESSED: &[u8; 8] = b"detcdck6";
+
+/// The magic bytes of a standby. The standby's state follows them, and then the magic bytes of the remaining header.
+const MAGIC_OF_STANDBY: &[u8; 8] = b"detcdck8";
 
 /// The magic bytes of a cluster at version 1, whose header lacks the fields added since.
 const MAGIC_OF_VERSION_1: &[u8; 8] = b"detcdck3";

@@ -9,8 +9,8 @@ use super::auth::Written;
 use super::codec::Encoder;
 use super::records::{encode_form, encode_position, encode_record};
 use super::{
-    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, LEASE_BYTES, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_VERSION_1,
-    MAGIC_WITH_USERS, PAYLOAD_BYTES_MAX,
+    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, LEASE_BYTES, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_STANDBY,
+    MAGIC_OF_VERSION_1, MAGIC_WITH_USERS, PAYLOAD_BYTES_MAX,
 };
 use crate::log::SnapshotMeta;
 use crate::state_machine::StoreView;
@@ -121,6 +121,10 @@ impl SnapshotWriter {
         assert_eq!(self.chunk, 0, "the header is the first chunk");
         let store = &self.view.store;
         chunk.u8(ChunkKind::Header as u8);
+        if let Some(standby) = &store.standby {
+            chunk.bytes.extend_from_slice(MAGIC_OF_STANDBY);
+            chunk.string(&standby.encode_to_vec());
+        }
         let is_compressed = store.mvcc.history.has_compressed();
         let all_know = is_compressed || store.settled.version > 1 || store.auth.is_used();
         let without_users = if all_know { MAGIC } else { MAGIC_OF_VERSION_1 };

@@ -95,7 +95,8 @@ impl Alarms {
             || entry.txn.is_some()
             || entry.compaction.is_some()
             || entry.lease_grant.is_some()
-            || entry.lease_revoke.is_some();
+            || entry.lease_revoke.is_some()
+            || entry.standby.as_ref().is_some_and(|it| matches!(it.change, Some(pb::StandbyChange::Revision(_))));
         self.admit_write(is_clients, Request::cost_bytes_of_entry(entry))
     }
 

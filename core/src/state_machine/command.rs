@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::plain_put;
 use super::put::Put;
 use crate::config::Member;
-use crate::contract::Caller;
+use crate::contract::{Caller, quota};
 use crate::log::{Entry, EntryKind};
 use crate::proto::{etcdserverpb as pb, raftpb};
 use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Term};
@@ -185,6 +185,7 @@ impl<'a> Command<'a> {
                 cluster_version,
                 member_update,
                 bindings: _,
+                standby,
                 auth,
             } = request;
             put.is_some()
@@ -200,6 +201,7 @@ impl<'a> Command<'a> {
                 || quota_reached.is_some()
                 || cluster_version.is_some()
                 || member_update.is_some()
+                || standby.as_ref().is_some_and(|request| request.change.is_some())
                 || auth.is_some()
         })
     }
@@ -285,6 +287,7 @@ impl<'a> Command<'a> {
                     || request.cluster_member_attr_set.is_some()
                     || request.cluster_version.is_some()
                     || request.member_update.is_some()
+                    || request.standby.as_ref().is_some_and(|request| quota::of_standby(request) == 0)
                     || request.auth.as_ref().is_some_and(|change| !adds(change))
                     || request.txn.as_ref().is_some_and(|txn| !puts(txn))
             }

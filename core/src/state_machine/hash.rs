@@ -10,6 +10,7 @@ use super::mvcc::{Mvcc, ReadAt};
 use super::record::{Position, Record};
 use super::store::Store;
 use crate::contract::Status;
+use crate::key_range::KeyRange;
 use crate::proto::mvccpb;
 use crate::types::Revision;
 
@@ -56,18 +57,19 @@ pub(crate) fn partial_hashes(mvcc: &Mvcc, revision: Revision) -> impl Iterator<I
     }))
 }
 
-/// Computes the current `HashKV` of an etcd whose database has exactly these records, and the ascending `markers` of
-/// revision bumps. etcd takes the markers for versions of the empty key, so the last one outlasts every compaction.
-pub(crate) fn hash_with_markers(mvcc: &Mvcc, markers: &[Revision]) -> u32 {
+/// Computes the `HashKV` at `revision` of an etcd whose database has exactly these records, and the ascending `markers`
+/// of revision bumps. etcd takes the markers for versions of the empty key, so the last one outlasts every compaction.
+pub(crate) fn hash_with_markers(mvcc: &Mvcc, revision: Revision, markers: &[Revision]) -> u32 {
     // Without any key, etcd hashes whatever its compaction has left, except for that revision's tombstones.
-    let is_empty = markers.is_empty() && mvcc.live_keys() == 0;
+    let is_empty = markers.is_empty() && !has_keys(mvcc, revision);
     let is_counted = |record: &Record| match is_empty {
         true => !record.is_tombstone() || record.at().revision != mvcc.compacted(),
-        false => counts(mvcc, record, mvcc.revision()),
+        false => counts(mvcc, record, revision),
     };
     let counted_markers =
         markers.iter().filter(|marker| **marker > mvcc.compacted() || Some(*marker) == markers.last());
-    let mut records = mvcc.records_after(None).filter(|record| is_counted(record)).peekable();
+    let records = mvcc.records_after(None).take_while(|record| record.at().revision <= revision);
+    let mut records = records.filter(|record| is_counted(record)).peekable();
     let mut crc = crc32c::crc32c(KEYS);
     let mut stored = Vec::new();
     for marker in counted_markers.map(Some).chain([None]) {
@@ -82,6 +84,12 @@ pub(crate) fn hash_with_markers(mvcc: &Mvcc, markers: &[Revision]) -> u32 {
         }
     }
     crc
+}
+
+/// Returns whether any key exists at `revision`, which must be readable.
+pub(crate) fn has_keys(mvcc: &Mvcc, revision: Revision) -> bool {
+    let zero = Bytes::from_static(b"\0");
+    mvcc.count(&KeyRange::new(&zero, &zero), ReadAt::Revision(revision)) > 0
 }
 
 /// Extends `crc` by what [`store_record`] writes, without decompressing the value. `buffer` must be empty.

@@ -67,6 +67,15 @@ impl Leases {
         Ok(())
     }
 
+    /// Gives a lease this TTL, and grants it if necessary. Does nothing for the ID 0.
+    pub(super) fn grant_or_update(&mut self, id: LeaseId, ttl_s: i64, granted: LogIndex) {
+        let ttl_s = ttl_s.clamp(1, LEASE_TTL_MAX_S);
+        let Some(lease) = self.leases.get_mut(&id) else { return self.grant(id, ttl_s, granted).unwrap_or_default() };
+        let contents = self.contents.without(lease_digest(id, lease));
+        lease.ttl_s = ttl_s;
+        self.contents = contents.with(lease_digest(id, lease));
+    }
+
     /// Checkpoints a lease's remaining TTL in seconds (0 for the full TTL), and returns whether it changed. `seen` is
     /// the leader's applied index when it proposed the checkpoint.
     ///

@@ -26,6 +26,7 @@ pub(crate) mod record;
 pub(crate) mod size;
 mod sliced;
 mod sort;
+mod standby;
 pub(crate) mod store;
 mod succession;
 pub(crate) mod txn;
@@ -50,6 +51,8 @@ pub use put::Put;
 pub use record::{Contents, Position, Record};
 #[doc(hidden)]
 pub use sliced::Slice;
+#[doc(hidden)]
+pub use standby::PLACEHOLDER_TTL_S;
 pub(crate) use succession::Succession;
 pub use view::StoreView;
 

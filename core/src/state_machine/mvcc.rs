@@ -231,6 +231,12 @@ impl Mvcc {
         Ok(())
     }
 
+    /// Adds `bump` to the revision, which must be positive, and compacts all earlier ones.
+    pub(super) fn bump_and_compact(&mut self, bump: Revision) {
+        self.revision += bump;
+        self.compact(self.revision).expect("the new revision is not compacted yet");
+    }
+
     /// Does an entry's share of the sweep, which depends on its puts if `is_proportional` is set.
     #[inline]
     pub(super) fn sweep_for_entry(&mut self, is_proportional: bool) {

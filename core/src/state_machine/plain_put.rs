@@ -32,6 +32,7 @@ fn is_plain(request: &pb::InternalRaftRequest) -> bool {
         cluster_version: None,
         bindings: _,
         member_update: None,
+        standby: None,
         auth: None,
     } = request
     else {

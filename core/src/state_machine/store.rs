@@ -52,6 +52,8 @@ pub(crate) struct Store {
     pub(crate) alarms: Alarms,
     pub(crate) members: Members,
     pub(crate) auth: Arc<Auth>,
+    /// Set from the seed of a standby until its promotion.
+    pub(crate) standby: Option<Arc<pb::StandbyState>>,
 }
 
 impl Store {
@@ -110,6 +112,8 @@ impl Store {
         } else if let Some(update) = &request.member_update {
             self.members.update(NodeId(update.id), &update.peer_ur_ls)?;
             Ok(Response::MemberUpdate(pb::MemberUpdateResponse { header: header(0), members: self.member_vec() }))
+        } else if let Some(standby) = &request.standby {
+            self.change_standby(standby)
         } else if let Some(change) = &request.auth {
             let user = request.header.as_ref().map_or("", |header| &header.username);
             let mut response = Arc::make_mut(&mut self.auth).change(change, user, self.applied.next())?;
@@ -173,14 +177,18 @@ impl Store {
         }
     }
 
-    /// Rejects a request that an active alarm blocks.
+    /// Rejects a request that an active alarm blocks, or that a standby takes only from its source.
     pub(super) fn check_alarms(&self, request: &pb::InternalRaftRequest) -> Result<(), Status> {
+        self.check_standby(request)?;
         self.alarms.admit(request)?;
         self.alarms.check_memory(self.settled.version, || Request::cost_bytes_of_entry(request) > 0)
     }
 
     /// Applies a put that is not part of a transaction.
     fn put_alone(&mut self, put: &Put<'_>, asker: Asker) -> Result<Response, Status> {
+        if self.standby.is_some() {
+            return Err(Status::Standby);
+        }
         self.alarms.admit_put(put)?;
         self.alarms.check_memory(self.settled.version, || true)?;
         txn::check_put(self, put)?;
@@ -323,6 +331,7 @@ impl Store {
         bytes[20..28].copy_from_slice(&self.settled.version.to_le_bytes());
         bytes[28..36].copy_from_slice(&self.settled.founding.to_le_bytes());
         // At cluster version 1, hash only the fields that such members have, so that the digests match.
-        Digest::of(if self.settled.version == 1 { &bytes[..20] } else { &bytes })
+        let digest = Digest::of(if self.settled.version == 1 { &bytes[..20] } else { &bytes });
+        self.standby.as_ref().map_or(digest, |standby| digest.with(standby.digest()))
     }
 }

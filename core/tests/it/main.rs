@@ -13,6 +13,7 @@ mod old_disks;
 mod reconfigured;
 mod repair;
 mod restores;
+mod standby;
 mod store_model;
 mod transcripts;
 mod upgrades;

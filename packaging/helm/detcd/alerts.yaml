@@ -45,6 +45,28 @@ groups:
     labels: {severity: info}
     annotations:
       summary: "{{ $labels.job }} cannot read its archive."
+  - alert: detcdStandbyBehind
+    expr: max by (namespace, job) (detcd_standby_lag_seconds) > 10
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: The standby {{ $labels.job }} is {{ $value | humanizeDuration }} behind its source.
+  - alert: detcdStandbyStopped
+    expr: max by (namespace, job) (detcd_standby_status{state="stopped"}) > 0
+    labels: {severity: critical}
+    annotations:
+      summary: The standby {{ $labels.job }} cannot follow its source, and needs a new seed.
+  - alert: detcdStandbyDiffers
+    expr: max by (namespace, job) (detcd_standby_differs) > 0
+    labels: {severity: critical}
+    annotations:
+      summary: The standby {{ $labels.job }} has other data than its source.
+  - alert: detcdStandbyFailing
+    expr: max by (namespace, job) (detcd_standby_failing) > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: The standby {{ $labels.job }} cannot follow or check its source. etcdctl endpoint status says why.
   - alert: detcdNoMemory
     expr: max by (namespace, job, server_id) (etcd_debugging_server_alarms{alarm_type="NOMEMORY"}) > 0
     for: 1m

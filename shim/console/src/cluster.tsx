@@ -35,7 +35,18 @@ export interface Member {
   } | null;
 }
 
+export interface Standby {
+  source: string;
+  /** Only a reachable leader knows the lag and the error. */
+  lag_s: number | null;
+  error: string | null;
+  equal_revision: number;
+  different_revision: number | null;
+  stop_reason: string | null;
+}
+
 export interface Cluster {
+  standby: Standby | null;
   term: number;
   revision: number;
   members: Member[];
@@ -160,7 +171,7 @@ function SlowRequests({ slow }: { slow: NonNullable<Cluster["slow"]> }) {
 export function ClusterPage({ cluster, isRoot }: { cluster: Polled<Cluster>; isRoot: boolean }) {
   return (
     <Loaded from={cluster} isQuiet>
-      {({ term, revision, members, alarms, elections, store, slow }) => {
+      {({ standby, term, revision, members, alarms, elections, store, slow }) => {
         const name = (id: string) => nameOf(members, id);
         const leader = members.find((member) => member.role === "leader");
         const reachable = members.filter((member) => member.role !== "unreachable").length;
@@ -184,6 +195,13 @@ export function ClusterPage({ cluster, isRoot }: { cluster: Polled<Cluster>; isR
                 />
               )}
               <MemoryFigure members={members} />
+              {standby && (
+                <Figure
+                  title="Standby lag"
+                  value={standby.lag_s === null ? "unknown" : `${number(Math.round(standby.lag_s * 1000))} ms`}
+                  note={standby.equal_revision ? `equal at revision ${number(standby.equal_revision)}` : "never equal"}
+                />
+              )}
             </div>
             <Card title="Members">
               <Table rows={members} columns={isRoot ? ROOT_COLUMNS : COLUMNS} />

@@ -1,7 +1,7 @@
 // Finds what stops the cluster or soon will, for the banner. It covers the reasons for which `/health` fails.
 
 import { visible } from "./bytes";
-import type { Cluster, Member, Memory } from "./cluster";
+import type { Cluster, Member, Memory, Standby } from "./cluster";
 
 export interface Problem {
   /** Whether requests fail, or a member is lost. Otherwise it is a warning. */
@@ -58,6 +58,17 @@ function ofMember(member: Member, { members, alarms }: Cluster) {
   ];
 }
 
+function ofStandby({ source, error, different_revision, stop_reason }: Standby) {
+  return [
+    stop_reason
+      ? severe(`The standby has stopped: ${visible(stop_reason)}.`, "Empty its data directories to seed it again.")
+      : !!error && severe("The standby cannot follow or check its source.", visible(error)),
+    different_revision !== null &&
+      severe(`The standby differs from its source at revision ${different_revision}.`, "Do not take over."),
+    warning(`This is a standby of cluster ${source}.`, "It refuses writes until detcd takeover promotes it."),
+  ];
+}
+
 /** Returns the problems, the severe ones first. */
 export function problems(cluster: Cluster): Problem[] {
   const { members, alarms, store } = cluster;
@@ -77,6 +88,7 @@ export function problems(cluster: Cluster): Problem[] {
           )
         : severe(`Alarm ${name} on ${nameOf(members, member)}.`, ALARMS[name] ?? ""),
     ),
+    ...(cluster.standby ? ofStandby(cluster.standby) : []),
     ...members.flatMap((member) => ofMember(member, cluster)),
     quotaShare >= WARNING_SHARE &&
       !alarms.some((alarm) => alarm.name === "NOSPACE") &&

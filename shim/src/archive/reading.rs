@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use detcd_core::archive::{Archive, Fetched, History, Objects};
 use detcd_core::encryption::Keyring;
+use detcd_core::types::ClusterId;
 use tokio::sync::oneshot;
 
 use super::directory::UNFINISHED;
@@ -63,6 +64,18 @@ impl<'a> ArchiveReader<'a> {
             }
         }
         Err(format!("the archive has several histories; give one of {}", self.describe_histories()?))
+    }
+
+    /// Returns the first branch of the history of a standby of `source`. After a new seed, that is the newest one.
+    pub fn standby_of(&self, source: ClusterId, keyring: &Keyring) -> Result<Option<History>, String> {
+        let mut found = Vec::new();
+        for history in &self.histories {
+            let mut archive = Archive::open(self, *history, keyring)?;
+            if archive.standby_source()? == Some(source) {
+                found.push((archive.newest().unwrap_or_default().unix_ms, history.trunk()));
+            }
+        }
+        Ok(found.into_iter().max().map(|(_, history)| history))
     }
 
     /// Lists the URLs of the histories, with their newest points.

@@ -52,6 +52,9 @@ pub enum StartError {
     /// The settings of continuous backup cannot be used.
     #[error("{0}")]
     Archive(String),
+    /// The source of a standby cannot be reached with its flags, or cannot seed it.
+    #[error("{0}")]
+    Standby(String),
     /// The flight recorder cannot be started.
     #[error("{0}")]
     Recording(String),

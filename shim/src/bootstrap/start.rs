@@ -70,6 +70,7 @@ impl Start {
         drop(survey);
         if rule == Rule::Agreed {
             restore::before_bootstrap(founding, &dialer.host).await.map_err(JoinError::Restore)?;
+            restore::seed_standby(founding, &dialer.host).await.map_err(StartError::Standby)?;
         } else if config.backups.restore_from.is_some() && joining.is_none() {
             tracing::warn!("ignoring --restore-from, because this member has data");
         }

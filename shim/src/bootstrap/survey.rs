@@ -184,7 +184,7 @@ async fn ask(Start { config, dialer, starting, .. }: &Start, url: &Url) -> Reply
         io::Result::Ok((Answer::Report(list.report()), Some(list)))
     })?;
     if let Answer::Empty { founds, .. } = &mut answer {
-        founds.take_if(|it| *it == Starting::ANY_RESTORED && config.backups.restore_from.is_some());
+        founds.take_if(|it| *it == Starting::ANY_RESTORED && config.starts_from_data());
     }
     let own = config.advertised_peer_urls();
     if let (Answer::Report(report), Some(MemberList { list, .. })) = (&mut answer, &list)

@@ -1,10 +1,7 @@
 //! `detcd migrate`: stops the writes of a running etcd at one log index, and saves a backup with all earlier ones.
 //!
-//! The fence is a CORRUPT alarm for a member ID that does not exist. etcd then rejects, at apply time and on every
-//! member, all requests that change keys or leases. The alarm is the only state, so a killed run can be repeated or
-//! undone from anywhere. Reads and changes of users and members go on. In 3.5, raising or clearing NOSPACE replaces the
-//! applier, and lifts the fence although the alarm stays listed. So the fence is probed, and everything that it does
-//! not stop is compared again after the fetch.
+//! The [fence](super::fence) is the only state, so a killed run can be repeated or undone from anywhere. Everything that
+//! the fence does not stop is compared again after the fetch.
 
 use std::path::Path;
 
@@ -12,12 +9,14 @@ use detcd_core::api::{ReadRequest, Response, Status, read};
 use detcd_core::backup::{Restored, Revisions, Source, hash_kv_in_etcd, restore_with_warnings};
 use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
+use detcd_core::standby::takeover::Fence;
 use detcd_core::types::{ClusterId, NodeId, Revision, Term};
 use detcd_core::{Member, NodeConfig, StoreView};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use prost::Message as _;
 
+use super::fence::{Standing, change_alarm, connect_voters, fenced_standing, rejects_writes, standing};
 use crate::client::{CallError, Client, Endpoints};
 pub use crate::config::arguments::Migrate;
 use crate::disk::{ReadOnlyDir, etcd_files};
@@ -27,7 +26,6 @@ use crate::os::durable;
 use crate::os::fs::{File, OpenMode, fs};
 use crate::os::host::Host;
 use crate::os::terminal::say;
-use crate::os::urls::Url;
 use crate::recovery::examined::Examined;
 use crate::recovery::newest::{Selection, names};
 use crate::recovery::point_in_time::save;
@@ -35,16 +33,6 @@ use crate::recovery::restore::check_checksum;
 
 /// The member ID of the alarm: "migrate" in ASCII.
 const FENCE_ID: u64 = 0x6d_6967_7261_7465;
-
-/// What must not change while the data is fetched.
-#[derive(Debug, PartialEq)]
-struct Standing {
-    cluster_id: u64,
-    revision: Revision,
-    /// Whether authentication is enabled, and its revision. etcd 3.4 does not report them.
-    auth: Option<(bool, u64)>,
-    members: Vec<pb::Member>,
-}
 
 /// Migrates, or undoes a migration. Returns the next steps, or a one-line error.
 pub fn migrate(args: &Migrate) -> Result<String, String> {
@@ -69,69 +57,19 @@ async fn perform(host: &Host, args: &Migrate) -> Result<String, String> {
     }
 }
 
+/// Raises, clears or lists the fence. Returns the CORRUPT alarms of the response.
 async fn alarm(client: &Client, action: AlarmAction) -> Result<Vec<pb::AlarmMember>, CallError> {
-    let request = pb::AlarmRequest { action: action.into(), member_id: FENCE_ID, alarm: AlarmType::Corrupt.into() };
-    let mut alarms = client.call::<pb::AlarmResponse>("Maintenance/Alarm", &request).await?.alarms;
-    alarms.retain(|alarm| alarm.alarm == request.alarm);
+    let mut alarms = change_alarm(client, action, FENCE_ID).await?;
+    alarms.retain(|alarm| alarm.alarm() == AlarmType::Corrupt);
     Ok(alarms)
-}
-
-/// Returns whether a member rejects writes. The probe goes through the log, so the member has then applied the fence.
-async fn rejects_writes(client: &Client) -> Result<bool, CallError> {
-    match client.call::<pb::LeaseRevokeResponse>("Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id: 0 }).await {
-        Err(error) if error.is(Status::Corrupt) => Ok(true),
-        Err(error) if !error.is(Status::LeaseNotFound) => Err(error),
-        _ => Ok(false),
-    }
-}
-
-async fn standing(client: &Client) -> Result<Standing, CallError> {
-    let request = pb::RangeRequest { key: "\0".into(), count_only: true, ..Default::default() };
-    let header = client.call::<pb::RangeResponse>("KV/Range", &request).await?.header.unwrap_or_default();
-    let auth = match client.call::<pb::AuthStatusResponse>("Auth/AuthStatus", &pb::AuthStatusRequest {}).await {
-        Err(error) if error.message.starts_with("unknown method") => None,
-        status => status.map(|status| Some((status.enabled, status.auth_revision)))?,
-    };
-    let mut members = client.members().await?.members;
-    members.sort_by_key(|member| member.id);
-    Ok(Standing { cluster_id: header.cluster_id, revision: header.revision, auth, members })
-}
-
-/// Connects to each voter, through the given endpoints or else its advertised URLs. Also returns the others.
-async fn connect_voters(endpoints: &Endpoints, first: &Client) -> Result<(Vec<Client>, Vec<pb::Member>), String> {
-    let listed = first.members().await?;
-    let cluster_id = listed.header.unwrap_or_default().cluster_id;
-    let mut unreached: Vec<pb::Member> = listed.members.into_iter().filter(|member| !member.is_learner).collect();
-    let advertised =
-        unreached.iter().flat_map(|it| it.client_ur_ls.iter().map(|url| (Some(it.id), Url::parse(url).ok())));
-    let given = endpoints.urls.iter().map(|(_, url)| (None, Some(url.clone())));
-    let mut clients = Vec::new();
-    for (id, url) in given.chain(advertised).collect::<Vec<_>>() {
-        let Some(url) = url.filter(|_| id.is_none_or(|id| unreached.iter().any(|it| it.id == id))) else { continue };
-        let Ok(client) = endpoints.connect(&url).await else { continue };
-        let Ok(status) = client.call::<pb::StatusResponse>("Maintenance/Status", &pb::StatusRequest {}).await else {
-            continue;
-        };
-        let header = status.header.unwrap_or_default();
-        if header.cluster_id != cluster_id && id.is_none() {
-            return Err(format!("--endpoints: {url} and {} belong to different clusters", first.url));
-        }
-        if let Some(at) = unreached.iter().position(|it| it.id == header.member_id && header.cluster_id == cluster_id) {
-            unreached.remove(at);
-            clients.push(client);
-        }
-    }
-    if clients.is_empty() {
-        Err("no voting member reports its status; the user needs the root role".into())
-    } else {
-        Ok((clients, unreached))
-    }
 }
 
 async fn begin(endpoints: &Endpoints, file: &Path) -> Result<String, String> {
     let (voters, unreached) = connect_voters(endpoints, &endpoints.connect_any().await?).await?;
     let alarms = alarm(&voters[0], AlarmAction::Get).await?;
-    if let Some(real) = alarms.iter().find(|alarm| alarm.member_id != FENCE_ID) {
+    if alarms.iter().any(|alarm| Fence::of(alarm).is_some()) {
+        return Err("a takeover has fenced this cluster; finish it, or run `detcd takeover --undo`".into());
+    } else if let Some(real) = alarms.iter().find(|alarm| alarm.member_id != FENCE_ID) {
         return Err(format!("member {:x} has a CORRUPT alarm; repair the cluster first", real.member_id));
     }
     let is_repeated = !alarms.is_empty();
@@ -170,16 +108,6 @@ async fn begin(endpoints: &Endpoints, file: &Path) -> Result<String, String> {
 
 fn cannot_write(file: &Path) -> impl Fn(std::io::Error) -> String {
     move |error| format!("--save: cannot write {}: {error}", file.display())
-}
-
-/// Checks that every member rejects writes, and returns the state of the cluster.
-async fn fenced_standing(voters: &[Client]) -> Result<Standing, String> {
-    for voter in voters {
-        if !rejects_writes(voter).await? {
-            return Err(format!("{} accepts writes, because an alarm was raised or cleared meanwhile", voter.url));
-        }
-    }
-    Ok(standing(&voters[0]).await?)
 }
 
 async fn fetch_and_save(

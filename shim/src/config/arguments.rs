@@ -211,3 +211,22 @@ pub struct ArchiveNow {
     /// How long to wait for the base.
     pub timeout: Duration,
 }
+
+/// The arguments of `detcd takeover`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Takeover {
+    /// How to reach the standby. The source is reached with the same user and certificates.
+    pub client: ClientFlags,
+    /// The endpoints of the source, if they are not those of `--standby-of`.
+    pub source_endpoints: Option<String>,
+    /// The shell command that kills all members of the source.
+    pub stop_command: Option<String>,
+    /// How long the source may take to stop, and the standby to take its addresses.
+    pub timeout: Duration,
+    /// Whether only to check the conditions.
+    pub is_dry_run: bool,
+    /// Whether to call off a takeover instead.
+    pub undoes: bool,
+    /// Whether to promote without a fence.
+    pub is_forced: bool,
+}

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::arguments::{ArchiveNow, CheckCerts, Gateway, Migrate, Reconcile, Restore, Top, Undelete, Verify};
+use super::arguments::{ArchiveNow, CheckCerts, Gateway, Migrate, Reconcile, Restore, Takeover, Top, Undelete, Verify};
 use crate::config::durations;
 use crate::config::etcd_flags::{self, EtcdFlag};
 use crate::config::{help, subcommands};
@@ -267,6 +267,17 @@ flags! {
     "restore-to", "", "The revision or RFC 3339 time to restore, instead of the newest";
     "snap-db-interval", "0s",
         "Keep a copy of the store in etcd's format at member/snap/db, and renew it this often and at a clean stop";
+    "standby-of", "",
+        "Comma-separated client URLs of an etcd or detcd cluster to follow. The first member in --initial-cluster \
+         seeds from it, and the others join. It has no effect once `detcd takeover` has promoted the cluster";
+    "standby-user", "", "A user of that cluster with the root role, as name:password";
+    "standby-password", "", "The password, if --standby-user is only a name";
+    "standby-cacert", "", "Path to the PEM CA certificates that verify that cluster";
+    "standby-cert", "", "Path to the PEM client certificate for that cluster";
+    "standby-key", "", "Path to the private key of that certificate";
+    "standby-compare-interval", "5m0s", "Time between two comparisons of HashKV with that cluster";
+    "takeover-listen-urls", "",
+        "Further client URLs to listen on from the takeover on, usually those of the etcd on this machine";
     "record", "",
         "Directory in which to record every input of this member and a summary of its outputs, for debugging with \
          detcd-replay";
@@ -276,7 +287,7 @@ flags! {
 }
 
 /// The headings in `--help`, each with the first flag of its section.
-const SECTIONS: [(&str, &str); 12] = [
+const SECTIONS: [(&str, &str); 13] = [
     ("config-file", "Member"),
     ("initial-advertise-peer-urls", "Clustering"),
     ("max-txn-ops", "Client requests"),
@@ -288,6 +299,7 @@ const SECTIONS: [(&str, &str); 12] = [
     ("log-level", "Logging and monitoring"),
     ("encryption-key-file", "Encryption at rest"),
     ("archive-url", "Backups"),
+    ("standby-of", "Standby"),
     ("record", "Flight recorder"),
 ];
 
@@ -360,6 +372,8 @@ pub enum Command {
     Reconcile(Reconcile),
     /// Store a base in the archive of a running cluster.
     ArchiveNow(ArchiveNow),
+    /// Promote a standby in place of its source, or call that off.
+    Takeover(Takeover),
     /// Print the version.
     Version,
     /// Print the help text.

@@ -35,7 +35,7 @@ Connection (the defaults are ETCDCTL_ENDPOINTS, ETCDCTL_USER and so on):
     Path to the private key of the client certificate.
 ";
 
-pub(super) const SUBCOMMANDS: [Subcommand; 9] = [
+pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
     Subcommand {
         name: "restore",
         arguments: "FILE|ARCHIVE|DIR... [flags]",
@@ -136,6 +136,30 @@ pub(super) const SUBCOMMANDS: [Subcommand; 9] = [
         member_flags: &[],
         is_client: true,
         example: "--endpoints 10.0.0.1:2379",
+    },
+    Subcommand {
+        name: "takeover",
+        arguments: "--stop-command COMMAND | --dry-run | --undo | --force [flags]",
+        about: "
+    Promote a standby (--standby-of) in place of its source, without losing a write. Repeat it after an interruption.",
+        flags: "
+  --stop-command ''
+    A shell command that kills all members of the source with SIGKILL, and keeps them from restarting.
+  --dry-run 'false'
+    Check the conditions, and change nothing in the source.
+  --undo 'false'
+    Call off a takeover that has not promoted the standby, and let the source accept writes again.
+  --force 'false'
+    Promote although the source is lost. Writes may be lost, and watchers have to list again.
+  --source-endpoints ''
+    The client URLs of the source. The default is the standby's --standby-of. --endpoints names the standby, and the
+    other connection flags apply to both.
+  --timeout '30s'
+    How long the source may take to stop, and the standby to listen on its --takeover-listen-urls.
+",
+        member_flags: &[],
+        is_client: true,
+        example: "--endpoints 10.0.0.1:2479 --stop-command ./kill-etcd.sh",
     },
     Subcommand {
         name: "migrate",

@@ -24,6 +24,7 @@ pub mod peering;
 #[doc(hidden)]
 pub mod recording;
 pub(crate) mod security;
+pub(crate) mod standby;
 pub(crate) mod stateful_set;
 mod subcommands;
 pub(crate) mod tls;
@@ -173,6 +174,9 @@ pub struct Config {
     pub accounts: Option<accounts::AccountsConfig>,
     /// Continuous backup, the copy at `member/snap/db`, and a restore at the first start.
     pub backups: Backups,
+    /// The cluster that this one follows until it is promoted.
+    #[doc(hidden)]
+    pub standby: Option<standby::StandbyConfig>,
     /// The flight recorder's settings, or `None` if it is off.
     pub record: Option<RecordConfig>,
     /// How long a simple auth token stays valid after its last use.
@@ -222,14 +226,18 @@ impl Config {
         let listen_client_urls = listen_client_urls(given)?;
         let listen_metrics_urls = more_urls(given, "listen-metrics-urls")?;
         let listen_peer_urls = urls(given, "listen-peer-urls", Url::parse_list_to_bind)?;
+        let standby = standby::StandbyConfig::new(given, has_data)?;
+        let takeover_urls = standby.as_ref().map_or(&[][..], |standby| &standby.takeover_urls);
+        let served_urls = [&listen_client_urls, &listen_metrics_urls, takeover_urls].concat();
         Ok(Config {
             peer_tls: security::with_members(given, &data_dir, &listen_peer_urls)?,
             users: security::users(given, &mut adjustments)?,
             record: record(given)?,
             backups: Backups::new(given, &data_dir)?,
+            standby,
             encryption: security::encryption(given)?,
             token_ttl: security::token_ttl(given)?,
-            tls: security::with_clients(given, &data_dir, &[&listen_client_urls[..], &listen_metrics_urls].concat())?,
+            tls: security::with_clients(given, &data_dir, &served_urls)?,
             initial_cluster: founders,
             has_valid_initial_cluster,
             stateful_set: stateful_set::StatefulSetConfig::new(given, &peering.advertised_urls)?,
@@ -310,6 +318,11 @@ impl Config {
     /// Returns the peer URLs of the other members in `--initial-cluster`.
     pub(crate) fn other_peer_urls(&self) -> Vec<&Url> {
         self.initial_cluster.iter().filter(|(name, _)| *name != self.name).flat_map(|(_, urls)| urls).collect()
+    }
+
+    /// Returns whether the first initial member starts from a backup or a seed, and the others join it.
+    pub(crate) fn starts_from_data(&self) -> bool {
+        self.backups.restore_from.is_some() || self.standby.is_some()
     }
 
     /// Returns whether the flags state a cluster of several members. A StatefulSet states its own size.

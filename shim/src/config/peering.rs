@@ -108,7 +108,7 @@ pub(super) fn is_joining(given: &FlagValues) -> bool {
     let position = given.get("initial-cluster").map_or(Some(0), |listed| listed.split(',').position(is_own));
     text(given, "initial-cluster-state") == "existing"
         || position.is_none() && switch(given, "auto-join") == Ok(true)
-        || position > Some(0) && given.get("restore-from").is_some()
+        || position > Some(0) && given.get("restore-from").or(given.get("standby-of")).is_some()
 }
 
 /// The settings of discovery through another cluster.

@@ -7,7 +7,7 @@ use detcd_core::archive::Target;
 use detcd_core::proto::authpb::permission;
 
 use super::arguments::{
-    ArchiveNow, ClientFlags, Gateway, Matching, Migrate, Reconcile, Restore, Top, Undelete, Verify,
+    ArchiveNow, ClientFlags, Gateway, Matching, Migrate, Reconcile, Restore, Takeover, Top, Undelete, Verify,
 };
 use super::backups::PointInTime;
 use super::durations;
@@ -16,8 +16,8 @@ use super::flags::{Command, FlagsError, boolean, flag};
 use crate::os::urls::{Url, UrlError};
 
 /// The subcommands that take no flags of a member.
-pub(super) const WITH_OWN_FLAGS: [&str; 7] =
-    ["verify", "top", "gateway", "undelete", "migrate", "reconcile", "archive-now"];
+pub(super) const WITH_OWN_FLAGS: [&str; 8] =
+    ["verify", "top", "gateway", "undelete", "migrate", "takeover", "reconcile", "archive-now"];
 
 /// The flags of [`ClientFlags`]. etcdctl's environment variables supply their defaults.
 const CLIENT_FLAGS: [&str; 6] = ["endpoints", "user", "password", "cacert", "cert", "key"];
@@ -169,6 +169,7 @@ pub(super) fn parse(
         "top" => top(arguments, client),
         "undelete" => undelete(arguments, client),
         "migrate" => migrate(arguments, client),
+        "takeover" => takeover(arguments, client),
         "reconcile" => reconcile(arguments, client),
         "archive-now" => archive_now(arguments, client),
         // As in etcd, `start` may appear anywhere among the flags. No flag takes it as a value.
@@ -304,6 +305,28 @@ fn migrate(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Resu
     })?;
     let with_dirs = |dirs: Vec<String>| Migrate { new_dirs: dirs.into_iter().map(Into::into).collect(), ..args };
     Ok(dirs.map(with_dirs).map_or(Command::Help, Command::Migrate))
+}
+
+fn takeover(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Result<Command, FlagsError> {
+    let mut args = Takeover { client, timeout: Duration::from_secs(30), ..Takeover::default() };
+    let others = each_flag(arguments, |given| {
+        match given.name {
+            "source-endpoints" => args.source_endpoints = Some(given.text("source-endpoints", "Client URLs")?),
+            "stop-command" => args.stop_command = Some(given.text("stop-command", "Shell command")?),
+            "timeout" => args.timeout = given.timeout()?,
+            "dry-run" => args.is_dry_run = given.switch("dry-run")?,
+            "undo" => args.undoes = given.switch("undo")?,
+            "force" => args.is_forced = given.switch("force")?,
+            _ => return given.client(&mut args.client),
+        }
+        Ok(true)
+    })?;
+    let others_given =
+        [("dry-run", args.is_dry_run), ("force", args.is_forced), ("stop-command", args.stop_command.is_some())];
+    match others_given.into_iter().find(|(_, is_given)| args.undoes && *is_given) {
+        Some((flag, _)) => Err(FlagsError::Conflict("undo", flag)),
+        None => without_arguments(others, Command::Takeover(args)),
+    }
 }
 
 /// Parses the arguments of `detcd gateway start`.

@@ -40,6 +40,19 @@ pub struct MemberStatus {
     pub directories: BTreeMap<u64, u64>,
     /// Which process answers for the member.
     pub presence: Option<Presence>,
+    /// Set on the leader of a standby.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub following: Option<Following>,
+}
+
+/// How a standby keeps up with its source.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Following {
+    /// How long it takes to get a revision of the source, or how long the standby has been trying to.
+    pub lag_s: f64,
+    /// Why it does not follow the keys, leases, users or compactions now, or cannot compare the hashes.
+    pub error: Option<String>,
 }
 
 /// A member's memory. The NOMEMORY alarm compares the sum of the used and the reserved bytes with the limit.
@@ -111,6 +124,7 @@ impl MemberStatus {
             has_users_or_leases: view.auth().revision() > 1 || view.leases().next().is_some(),
             directories: view.members().map(|it| (it.id, view.directory_of(NodeId(it.id)))).collect(),
             presence: published.presence(),
+            following: published.following(),
             rejected_peer: status.unheard.map(|(peer, why)| RejectedPeer {
                 id: peer.0,
                 reason: why.to_string(),

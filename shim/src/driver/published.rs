@@ -9,7 +9,7 @@ use detcd_core::{MemoryUse, Node, NodeStatus, StoreView};
 use tokio::sync::watch;
 
 use super::meetings;
-use super::member_status::{MemoryStatus, Usage};
+use super::member_status::{Following, MemoryStatus, Usage};
 use super::slowed::Slowed;
 
 /// The node's latest store view and status, readable from any thread.
@@ -29,6 +29,10 @@ pub struct Published {
     pub(crate) usage: Mutex<Option<Usage>>,
     /// The last measurement of the memory.
     pub(crate) memory: Mutex<Option<MemoryStatus>>,
+    /// How far a standby is behind its source, while this member is its leader.
+    pub(crate) following: Mutex<Option<Following>>,
+    /// Whether the store is loaded, and is not that of a standby before its drain.
+    takes_over: watch::Sender<bool>,
     /// The clients that had to wait for their turn.
     pub(crate) slowed: Slowed,
     /// The meetings with other clusters.
@@ -60,6 +64,8 @@ impl Published {
             yields_to: watch::Sender::default(),
             usage: Mutex::default(),
             memory: Mutex::default(),
+            following: Mutex::default(),
+            takes_over: watch::Sender::default(),
             slowed: Slowed::default(),
             meetings: Default::default(),
             view: Mutex::new(ViewSlot { view: Some(view), readers: 0 }),
@@ -154,7 +160,21 @@ impl Published {
         self.status.subscribe()
     }
 
+    /// Waits until it has this value whether the member should listen on `--takeover-listen-urls`.
+    pub(crate) async fn takes_over_is(&self, wanted: bool) {
+        self.takes_over.subscribe().wait_for(|takes_over| *takes_over == wanted).await.expect("the sender is alive");
+    }
+
+    /// Returns the last report of a standby's leader, if that is this member.
+    pub(crate) fn following(&self) -> Option<Following> {
+        self.following.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     pub(crate) fn publish_view(&self, view: StoreView) {
+        let takes_over = view.applied().0 > 0 && view.standby().is_none_or(|standby| standby.is_drained);
+        if *self.takes_over.borrow() != takes_over {
+            self.takes_over.send_replace(takes_over);
+        }
         if self.auth_enabled() != view.auth().is_enabled() {
             self.auth_enabled.0.store(view.auth().is_enabled(), Ordering::Relaxed);
         }

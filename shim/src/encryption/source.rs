@@ -14,11 +14,11 @@ use crate::config::encryption::KeySource;
 use crate::os::durable::sync_ancestors;
 use crate::os::environment;
 use crate::os::fs::{FileKind, OpenMode, fs};
+use crate::os::shell::{SHELL, has_shell, words};
 
 /// The limit on the size of a key file, and on a command's output.
 const BYTES_MAX: u64 = 64 << 10;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
-const SHELL: &str = "/bin/sh";
 
 impl KeySource {
     /// Prefixes an error with the flag. The command is left out, because it may contain credentials.
@@ -41,12 +41,10 @@ impl KeySource {
     pub(crate) fn read(&self) -> Result<(Keyring, Appearance), String> {
         let bytes = match self {
             KeySource::File(path) => read_file(path),
-            KeySource::Command(command) => {
-                words(command, fs().exists(Path::new(SHELL))).and_then(|words| match environment::current() {
-                    Some(environment) => environment.run_program(&words),
-                    None => run(&words, COMMAND_TIMEOUT),
-                })
-            }
+            KeySource::Command(command) => words(command, has_shell()).and_then(|words| match environment::current() {
+                Some(environment) => environment.run_program(&words),
+                None => run(&words, COMMAND_TIMEOUT),
+            }),
         };
         let parsed = bytes.map_err(|error| error.to_string()).and_then(|bytes| super::format::parse(&bytes));
         parsed.map_err(|why| self.error(&why))
@@ -59,21 +57,6 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
         return Err(io::Error::other("must be a regular file of at most 64 KiB"));
     }
     fs().read(path)
-}
-
-/// Returns the program and the arguments that run `command`. Without a shell, as in the container image, it must be one
-/// program with literal arguments.
-fn words(command: &str, has_shell: bool) -> io::Result<Vec<String>> {
-    if has_shell {
-        return Ok([SHELL, "-c", command].map(String::from).into());
-    }
-    let mut outside_single_quotes = command.trim().split('\'').step_by(2);
-    let needs_shell = outside_single_quotes.any(|part| part.contains(|it| "|&;<>()$`\n".contains(it)));
-    shlex::split(command).filter(|words| !needs_shell && !words.is_empty()).ok_or_else(|| {
-        io::Error::other(format!(
-            "there is no {SHELL}, so it must be one program with its arguments; put special characters in single quotes"
-        ))
-    })
 }
 
 /// Runs a program, and returns its output. Its stderr is discarded, because a shell trace would show the key.

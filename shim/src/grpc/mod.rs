@@ -22,6 +22,7 @@ mod range_stream;
 mod request_log;
 mod routes;
 mod sharing;
+pub(crate) mod standby;
 pub mod status;
 mod stream_stats;
 mod watch;
@@ -84,6 +85,8 @@ pub struct Services {
     tracer: OnceLock<Arc<Tracer>>,
     /// Set if the member has an archive.
     archive: OnceLock<crate::archive::DemandQueue>,
+    /// Set with `--standby-of`.
+    standby: OnceLock<Arc<crate::standby::Standby>>,
 }
 
 /// The metadata and credentials that come with a gRPC call.
@@ -168,6 +171,7 @@ impl Services {
             holders: Arc::default(),
             tracer: OnceLock::new(),
             archive: OnceLock::new(),
+            standby: OnceLock::new(),
         })
     }
 
@@ -210,6 +214,7 @@ impl Services {
             () = self.leadership.lost(), if metadata.wants_leader => api::Status::NoLeader,
             () = self.stops() => api::Status::Stopped,
             () = self.calls.disconnecting_is(true) => api::Status::Stranded,
+            () = self.called_off() => api::Status::Stopped,
         };
         status::to_grpc(why)
     }

@@ -39,12 +39,15 @@ enum Implementation {
 }
 
 /// A unary method that the node serves, such as `Put`: decodes the request, submits it as `Request::$name`, and returns
-/// the `Response::$name`. The optional `$prepare` checks or completes the request first.
+/// the `Response::$name`. The optional `$prepare` checks or completes the request first, and `$complete` the response.
 macro_rules! node {
     ($name:ident) => {
         node!($name, |_, _, _| std::future::ready(Ok(())))
     };
     ($name:ident, $prepare:expr) => {
+        node!($name, $prepare, |_, _| ())
+    };
+    ($name:ident, $prepare:expr, $complete:expr) => {
         Implementation::One(|services, mut metadata, message| {
             CallResponse::one(async move {
                 let mut observed = services.measure(&mut metadata, stringify!($name), message.clone());
@@ -54,7 +57,10 @@ macro_rules! node {
                 services.admit(metadata).await?;
                 let result = services.call(metadata, observed.submit(Request::$name(request))).await;
                 match observed.finish(result).map_err(to_grpc)? {
-                    Response::$name(answer) => Ok(answer),
+                    Response::$name(mut answer) => {
+                        $complete(&services, &mut answer);
+                        Ok(answer)
+                    }
                     other => unreachable!("an answer has the name of its request, and this is {other:?}"),
                 }
             })
@@ -171,7 +177,7 @@ impl Row {
 
 /// All methods, each with its gRPC path, gateway path and implementation. Lookup is linear, so the most frequently
 /// called come first.
-pub static METHODS: [Row; 53] = [
+pub static METHODS: [Row; 54] = [
     row("/etcdserverpb.KV/Range", "kv/range", keys!(Range)),
     row("/etcdserverpb.KV/Put", "kv/put", keys!(Put)),
     row("/etcdserverpb.KV/Txn", "kv/txn", keys!(Txn)),
@@ -200,7 +206,11 @@ pub static METHODS: [Row; 53] = [
     row("/etcdserverpb.Cluster/MemberUpdate", "cluster/member/update", node!(MemberUpdate, Services::check_update)),
     row("/etcdserverpb.Cluster/MemberPromote", "cluster/member/promote", node!(MemberPromote)),
     row("/etcdserverpb.Maintenance/Alarm", "maintenance/alarm", node!(Alarm)),
-    row("/etcdserverpb.Maintenance/Status", "maintenance/status", node!(Status)),
+    row(
+        "/etcdserverpb.Maintenance/Status",
+        "maintenance/status",
+        node!(Status, |_, _, _| std::future::ready(Ok(())), Services::add_lag),
+    ),
     row("/etcdserverpb.Maintenance/Defragment", "maintenance/defragment", node!(Defragment)),
     row("/etcdserverpb.Maintenance/Hash", "maintenance/hash", node!(Hash)),
     row("/etcdserverpb.Maintenance/HashKV", "maintenance/hashkv", node!(HashKv)),
@@ -251,6 +261,7 @@ pub static METHODS: [Row; 53] = [
     row("/grpc.health.v1.Health/List", "", answer!(Services::list_health)),
     row("/grpc.health.v1.Health/Watch", "", stream!(Services::watch_health)),
     row(super::archive::STORE_BASE, "", stream!(Services::store_base)),
+    row(super::standby::TAKEOVER, "", answer!(Services::take_over)),
 ];
 
 const fn row(path: &'static str, gateway: &'static str, implementation: Implementation) -> Row {

@@ -4,6 +4,7 @@ mod jobs;
 mod launch;
 pub(crate) mod real_backend;
 mod scaling;
+mod takeover_ports;
 mod turns;
 
 use std::io;
@@ -52,6 +53,7 @@ use crate::os::environment::Limit;
 use crate::os::host::{Host, Task};
 use crate::os::urls::Url;
 use crate::peers::{Dialer, Links, Outboxes, probe_other_cluster};
+use crate::standby::Standby;
 use crate::traces::{Exporting, Tracer};
 use crate::users::Users;
 use crate::users::declared::DeclaredUsers;
@@ -152,16 +154,25 @@ impl Member {
         let feed = archive.as_ref().map(archive::Prepared::feed);
         let archiving = archive.map(|it| it.start(&calls, &dialer, keyring, metrics.archive())).transpose()?;
         archiving.iter().for_each(|it| services.serve_archive(it.demands.clone()));
+        let standby = start_standby(&config, &calls, &services, &metrics, &mut tasks)?;
         let probes = Server::new(Probes::new(plain.clone()), 0, ConnectionConfig::default(), Arc::clone(&memory));
         // Serve probes at once, so that a liveness probe does not kill a member that waits or loads.
-        tasks.extend(client_port::all(&host, probe_ports, &[], probes, client_port::probes(), Arc::default(), &stops));
+        tasks.extend(client_port::all(
+            &host,
+            probe_ports,
+            &[],
+            probes.into(),
+            client_port::probes(),
+            Arc::default(),
+            &stops,
+        ));
         let plain = with_debugging(plain, &config, &calls, &metrics);
         let mut routes = Routes::new(&config, services, plain, refuses, &metrics);
         tasks.push(routes.start_console(&config, dialer, &metrics, Arc::clone(&counted)));
         let server = Server::new(routes, config.grpc_receive_bytes_max(), config.manners, memory);
-        let http_urls = &config.listen_client_http_urls;
-        let permits = Arc::clone(&connections.0);
-        tasks.extend(client_port::all(&host, client_ports, http_urls, server, permits, counted, &stops));
+        let serve = client_service(&host, &config, server, Arc::clone(&connections.0), counted);
+        tasks.extend(serve(client_ports, &stops));
+        tasks.extend(standby.map(|it| host.spawn(takeover_ports::run(Arc::clone(&calls), it, tls, stops, serve))));
 
         let queue_bytes = budgets.queue_bytes;
         let launch = Launch { start, keys, queue_bytes, handles: node.clone(), outboxes, metrics, feed, recorder };
@@ -340,6 +351,45 @@ fn start_peer_tasks(
     tasks
 }
 
+/// Returns the function that serves clients on ports, until its receiver becomes true.
+fn client_service(
+    host: &Host,
+    config: &Config,
+    server: Server<Routes>,
+    permits: Arc<Semaphore>,
+    counted: Arc<OpenConnections>,
+) -> impl Fn(Vec<Port>, &watch::Receiver<bool>) -> Vec<Task> + use<> {
+    let host = host.clone();
+    let server = Arc::new(server);
+    let http_urls = config.listen_client_http_urls.clone();
+    move |ports, stops| {
+        client_port::all(
+            &host,
+            ports,
+            &http_urls,
+            Arc::clone(&server),
+            Arc::clone(&permits),
+            Arc::clone(&counted),
+            stops,
+        )
+    }
+}
+
+/// With `--standby-of`, adds the task that follows the source. Returns its handle if it has addresses to take over.
+fn start_standby(
+    config: &Config,
+    calls: &Arc<Calls>,
+    services: &Services,
+    metrics: &Metrics,
+    tasks: &mut Vec<Task>,
+) -> Result<Option<Arc<Standby>>, StartError> {
+    let Some(settings) = &config.standby else { return Ok(None) };
+    let (standby, task) = Standby::new(calls, config, settings, metrics.standby()).map_err(StartError::Standby)?;
+    services.serve_standby(Arc::clone(&standby));
+    tasks.push(calls.host().spawn(after_loading(calls.published().status(), task)));
+    Ok((!settings.takeover_urls.is_empty()).then_some(standby))
+}
+
 /// Starts tracing, if it is enabled.
 fn start_tracing(
     config: &Config,
@@ -395,7 +445,9 @@ async fn prune_lost(calls: Arc<Calls>, data_dir: PathBuf, has_keys: bool) {
 
 /// Loads the certificates of the client and metrics ports, if one of them uses TLS.
 fn client_tls(config: &Config, host: &Host) -> Result<Arc<Tls>, StartError> {
-    let has_tls = config.listen_client_urls.iter().chain(&config.listen_metrics_urls).any(Url::is_tls);
+    let takeover_urls = config.standby.iter().flat_map(|it| &it.takeover_urls);
+    let has_tls =
+        config.listen_client_urls.iter().chain(&config.listen_metrics_urls).chain(takeover_urls).any(Url::is_tls);
     Ok(Tls::new(host.clone(), if has_tls { config.tls.clone() } else { TlsConfig::default() })?)
 }
 

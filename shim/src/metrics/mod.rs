@@ -12,6 +12,7 @@ mod node;
 mod peers;
 mod requests;
 mod slowed;
+mod standby;
 mod traces;
 
 use std::sync::Arc;
@@ -39,6 +40,7 @@ pub use self::memory::MemoryMetrics;
 pub use self::node::{ApplyMetrics, NodeMetrics, TransferMetrics};
 pub use self::peers::{PeerCounters, PeerMetrics};
 pub use self::requests::{READ_ONLY_TXN, RequestMetrics};
+pub use self::standby::StandbyMetrics;
 pub use self::traces::TraceMetrics;
 
 use crate::config::Config;
@@ -243,6 +245,11 @@ impl Metrics {
     /// Registers the metrics of continuous backup.
     pub fn archive(&self) -> ArchiveMetrics {
         ArchiveMetrics::new(&self.registry)
+    }
+
+    /// Registers the metrics of a standby.
+    pub fn standby(&self) -> StandbyMetrics {
+        StandbyMetrics::new(&self.registry)
     }
 
     /// Registers the metrics of tracing.

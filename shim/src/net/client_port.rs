@@ -35,7 +35,7 @@ pub fn all<S: Service>(
     host: &Host,
     ports: Vec<Port>,
     http_urls: &[Url],
-    server: Server<S>,
+    server: Arc<Server<S>>,
     open: Arc<Semaphore>,
     counted: Arc<OpenConnections>,
     stopping: &watch::Receiver<bool>,
@@ -64,7 +64,7 @@ fn is_for_grpc(port: &Port, http_urls: &[Url]) -> bool {
 /// The state that the accept loops of a group of ports share.
 struct Serving<S> {
     host: Host,
-    server: Server<S>,
+    server: Arc<Server<S>>,
     open: Arc<Semaphore>,
     counted: Arc<OpenConnections>,
     handshakes: Arc<PendingHandshakes>,

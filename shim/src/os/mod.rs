@@ -12,6 +12,7 @@ pub(crate) mod log_rate_limit;
 pub(crate) mod memory;
 pub(crate) mod profiler;
 pub(crate) mod real_fs;
+pub(crate) mod shell;
 pub(crate) mod socket;
 pub mod systemd;
 pub(crate) mod tasks;

@@ -60,7 +60,7 @@ impl Starting {
         };
         let mut state = self.lock();
         state.genesis = is_founder.then(|| StateMachine::genesis(cluster, &founders).view());
-        let accepted = if config.backups.restore_from.is_some() { Starting::ANY_RESTORED } else { ClusterId(0) };
+        let accepted = if config.starts_from_data() { Starting::ANY_RESTORED } else { ClusterId(0) };
         let cluster = match directory {
             Directory::Lost if is_emptied => Starting::EMPTIED,
             _ if is_founder => cluster,

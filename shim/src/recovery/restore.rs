@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use detcd_core::backup::etcdutl::DATABASE;
-use detcd_core::backup::{self, BroughtIn, Restored, Revisions, Source, StoppedEtcd};
+use detcd_core::backup::{self, BroughtIn, ReadAt, Restored, Revisions, Source, StoppedEtcd};
 use detcd_core::encryption::{Encryption, Keyring};
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::types::{LogIndex, Revision, Term};
+use detcd_core::types::{ClusterId, LogIndex, Revision, Term};
 use detcd_core::wal::{MARKS_FILE, WAL_DIR};
 use detcd_core::{DiskAction, NodeConfig, StoreView};
 use sha2::{Digest as _, Sha256};
@@ -96,6 +96,21 @@ pub(crate) fn restore_with(args: &Restore, config: &Config) -> Result<String, St
     let target = TargetDir::claim(config)?;
     let summary = restore_into_claimed(args, config)?;
     target.finish().map(|()| summary)
+}
+
+/// Creates the data directory of a standby from a snapshot of its `source`, which had reached `term`. Returns the same
+/// as [`restore`].
+pub(crate) fn write_seed(config: &Config, read: ReadAt<'_>, source: ClusterId, term: Term) -> Result<String, String> {
+    let target = TargetDir::claim(config)?;
+    let keys = Keys::load(Host::start(), config.encryption.as_ref(), false)?;
+    let encryption = keys.for_writing().map_err(|error| error.to_string())?;
+    let node = config.node_config(0);
+    let Restored { state, warnings } = backup::seed_standby(read, &node, source).map_err(|error| error.to_string())?;
+    let view = state.view();
+    write_directory(config, &node, encryption, &view, term)?;
+    target.finish()?;
+    let done = format!("seeded a standby with revision {} of cluster {source}", view.revision());
+    Ok(warnings.iter().fold(done, |text, warning| format!("{text}\nwarning: {warning}")))
 }
 
 fn restore_into_claimed(args: &Restore, config: &Config) -> Result<String, String> {

@@ -60,6 +60,8 @@ pub(crate) enum Reason {
     ScanBudget,
     /// This member's NOSPACE alarm to be applied.
     QuotaAlarm,
+    /// The promotion of a standby that is drained, or the end of that takeover.
+    Promotion,
 }
 
 /// The kind of a call, which determines the error that it gets on a timeout.

@@ -66,10 +66,12 @@ impl Clients {
         out: &mut Outputs,
     ) {
         let id = entry.header.as_ref().map_or(0, |header| header.id);
+        // A standby must take whatever its source has accepted, and splits no revision.
+        let is_limited = entry.standby.is_none();
         let data = ctx.encode_entry(entry);
         let etcd_bytes = validate::etcd_bytes(data.len(), ctx.config.node_id, id);
         let size = validate::check_size(etcd_bytes, &validate::Limits::of(&ctx.config));
-        if let (Err(status), Some(call)) = (size, call) {
+        if let (true, Err(status), Some(call)) = (is_limited, size, call) {
             return self.reply(call, Err(status), out);
         }
         self.proposals.insert(sequence, call, data);

@@ -18,13 +18,14 @@ pub(crate) struct WaitQueues {
     pub(crate) cluster_version: VecDeque<CallId>,
     pub(crate) scan_budget: VecDeque<CallId>,
     pub(crate) quota_alarm: VecDeque<CallId>,
+    pub(crate) promotion: VecDeque<CallId>,
 }
 
 impl WaitQueues {
     /// Drops the IDs of calls that have ended. Without a quorum, a reason can outlast any number of calls.
     pub(super) fn retain_pending(&mut self, calls: &Calls) {
-        let WaitQueues { read_index, cluster_version, scan_budget, quota_alarm } = self;
-        for queue in [read_index, cluster_version, scan_budget, quota_alarm] {
+        let WaitQueues { read_index, cluster_version, scan_budget, quota_alarm, promotion } = self;
+        for queue in [read_index, cluster_version, scan_budget, quota_alarm, promotion] {
             queue.retain(|call| calls.is_pending(*call));
         }
     }
@@ -39,6 +40,7 @@ impl Clients {
             Reason::ClusterVersion { .. } => self.waiting.cluster_version.push_back(call),
             Reason::ScanBudget => self.waiting.scan_budget.push_back(call),
             Reason::QuotaAlarm => self.waiting.quota_alarm.push_back(call),
+            Reason::Promotion => self.waiting.promotion.push_back(call),
         }
         self.calls.set_state(call, CallState::Waiting(reason, Box::new(request)));
     }

@@ -123,8 +123,9 @@ impl Compactor {
         let view = store.state.as_view();
         let Some(revision) = self.poll(ctx.now, view.revision(), view.compacted()) else { return };
         let leads = log.is_active_leader(ctx);
-        // Apply rejects compactions while a CORRUPT alarm is active, so proposing them would only fill the log.
-        if !leads || view.is_corrupt() || clients.is_under_way(ctx, self.proposal) {
+        // Apply rejects compactions while a CORRUPT alarm is active, so proposing them would only fill the log. A
+        // standby compacts where its source does.
+        if !leads || view.is_corrupt() || view.standby().is_some() || clients.is_under_way(ctx, self.proposal) {
             return;
         }
         out.mark(Mark::AutoCompactionProposed);

@@ -6,8 +6,8 @@
 
 use std::collections::VecDeque;
 
-use crate::config::{MEMBERS_CHANGE_SINCE, MEMORY_ALARM_SINCE};
-use crate::contract::validate::Limits;
+use crate::config::{MEMBERS_CHANGE_SINCE, MEMORY_ALARM_SINCE, STANDBY_SINCE};
+use crate::contract::validate::{Limits, is_serializable};
 use crate::contract::{Caller, Request, Status};
 use crate::effect::{Effect, Outputs};
 use crate::mark::Mark;
@@ -80,9 +80,10 @@ impl Member {
         fail_if(self.is_known_to_differ() && uses_data(request), Status::Corrupt)?;
         self.check_stranded(request)?;
         // A call that has waited for anything else has passed these. Repeating them could cost it a ReadIndex round.
-        if matches!(waited_for, None | Some(Reason::Readiness | Reason::ReadIndex)) {
+        if matches!(waited_for, None | Some(Reason::Readiness | Reason::ReadIndex | Reason::Promotion)) {
             self.check_readiness(request)?;
             self.check_learner(call, request)?;
+            self.check_standby(call, request)?;
             self.authorize(call, request, waited_for == Some(Reason::ReadIndex), out)?;
             self.check_member_change(request).map_err(Blocked::Fail)?;
             self.check_disk_space(request)?;
@@ -125,6 +126,21 @@ impl Member {
         fail_if(self.is_learner() && !is_for_all, Status::NotForLearner)
     }
 
+    /// A standby refuses what only its source can serve. Once it is drained, such a call waits for the promotion.
+    fn check_standby(&self, call: CallId, request: &Request) -> Result<(), Blocked> {
+        let Some(standby) = self.store.state.as_view().standby() else { return Ok(()) };
+        let is_own = self.clients.calls.caller(call) == Caller::Member;
+        let is_served = match request {
+            Request::Range(range) => range.serializable || is_own,
+            Request::Txn(txn) => !needs_entry(request) && is_serializable(txn),
+            Request::Compact(_) => is_own,
+            Request::Login(_) | Request::LeaseLeases(_) => true,
+            _ => !uses_data(request) && !is_auth_change(request),
+        };
+        wait_if(!is_served && standby.is_drained, Reason::Promotion)?;
+        fail_if(!is_served, Status::Standby)
+    }
+
     /// With a full disk, a member may be unable to catch up, so it does not try to confirm its NOSPACE alarm.
     fn check_disk_space(&self, request: &Request) -> Result<(), Blocked> {
         let is_full = request.is_write() && self.log.is_disk_full();
@@ -143,6 +159,7 @@ impl Member {
             Request::MemberAdd(_) | Request::MemberRemove(_) | Request::MemberPromote(_) => {
                 view.version() >= MEMBERS_CHANGE_SINCE
             }
+            Request::Standby(_) => view.version() >= STANDBY_SINCE,
             _ => !is_auth_change(request) || view.knows_users(),
         };
         let until = match waited_for {
@@ -242,6 +259,16 @@ impl Member {
             && let Some(call) = self.clients.waiting.scan_budget.pop_front()
         {
             self.resume(call, out);
+        }
+    }
+
+    /// Resumes the calls that a drained standby has held, once it is promoted or the takeover has ended.
+    pub(super) fn resume_after_promotion(&mut self, out: &mut Outputs) {
+        if !self.clients.waiting.promotion.is_empty()
+            && !self.store.state.as_view().standby().is_some_and(|standby| standby.is_drained)
+        {
+            let calls = std::mem::take(&mut self.clients.waiting.promotion);
+            self.resume_all(calls, out);
         }
     }
 

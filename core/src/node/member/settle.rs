@@ -93,6 +93,7 @@ impl Member {
         if !self.transfers.is_empty() {
             self.advance_transfers(false, out);
         }
+        self.resume_after_promotion(out);
         self.resume_after_scan_budget(out);
         self.maintenance.quota.enforce(&self.ctx, &mut self.clients, &self.store, out);
         self.resume_after_quota_alarm(out);

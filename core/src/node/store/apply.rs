@@ -152,7 +152,11 @@ impl Store {
             // The old store holds the last references to the index nodes of all deleted keys.
             out.effects.push(Effect::Discard(Garbage(self.state.view())));
         }
+        let was_standby = self.state.as_view().standby().is_some();
         let applied = self.state.apply_for(entry.index, command, asker);
+        if was_standby && self.state.as_view().standby().is_none() && self.leads_with_entry(log, entry) {
+            self.leases.lead(ctx.now);
+        }
         if auth_before != self.state.as_view().auth().standing() {
             self.reauthorize_watchers(out);
         }
@@ -187,12 +191,19 @@ impl Store {
     /// Starts the lease clock if `entry`, which is about to be applied, is the first of this leader's term. At that
     /// point the state contains everything from earlier leaders, and no lease request has been answered in this term. A
     /// lease that was granted in an earlier term, even if its response is sent only now, counts from now like all
-    /// others.
+    /// others. On a standby, the clock starts with the promotion.
     fn begin_lease_clock(&mut self, ctx: &NodeContext, entry: &Entry) {
         if self.leads_in == Some(entry.term) {
-            self.leases.lead(ctx.now);
+            if self.state.as_view().standby().is_none() {
+                self.leases.lead(ctx.now);
+            }
             self.leads_in = None;
         }
+    }
+
+    /// Returns whether this member is the leader that has appended `entry`.
+    fn leads_with_entry(&self, log: &Log, entry: &Entry) -> bool {
+        log.consensus.is_leader() && log.consensus.soft_state().term == entry.term
     }
 
     /// Passes the lease changes of the entry at `index` to the lease clock, and reports them. Returns whether one of

@@ -76,6 +76,9 @@ pub struct InternalRaftRequest {
     /// detcd extension, beside a `cluster_version` that reaches 6: the directories of the members that have none yet.
     #[prost(message, repeated, tag = "10006")]
     pub bindings: Vec<DirectoryBinding>,
+    /// detcd extension, since cluster version 7.
+    #[prost(message, optional, tag = "10007")]
+    pub standby: Option<super::StandbyRequest>,
     #[prost(
         oneof = "AuthChange",
         tags = "1000, 1011, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, 1204, 10004, 10005"

@@ -8,6 +8,7 @@ mod entry;
 mod kv;
 mod lease;
 mod maintenance;
+mod standby;
 mod watch;
 
 pub use self::auth::*;
@@ -16,6 +17,8 @@ pub use self::entry::*;
 pub use self::kv::*;
 pub use self::lease::*;
 pub use self::maintenance::*;
+#[doc(hidden)]
+pub use self::standby::*;
 pub use self::watch::*;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]

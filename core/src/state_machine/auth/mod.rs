@@ -21,6 +21,7 @@ use self::tokens::Tokens;
 pub use self::user::User;
 use crate::contract::{Caller, Status};
 use crate::digest::Digest;
+use crate::proto::etcdserverpb as pb;
 use crate::types::LogIndex;
 
 /// The name of the user that must exist while auth is enabled, and of the role that permits everything.
@@ -65,6 +66,37 @@ impl Auth {
     /// Returns an empty auth state to load a snapshot into, or `None` if `revision` is invalid.
     pub(crate) fn with_scalars(is_enabled: bool, revision: u64) -> Option<Auth> {
         (2..u64::MAX / 2).contains(&revision).then(|| Auth { is_enabled, changes: revision - 1, ..Auth::default() })
+    }
+
+    /// Returns the users and roles in the form in which a standby takes them.
+    pub(crate) fn to_source_users(&self) -> pb::SourceUsers {
+        pb::SourceUsers {
+            is_enabled: self.is_enabled,
+            revision: self.revision(),
+            roles: self.roles.values().map(|role| role.encode().into()).collect(),
+            users: self.users.values().map(|user| user.encode().into()).collect(),
+        }
+    }
+
+    /// Returns the state with the users and roles of a standby's source, or `None` if one is invalid. A user whose
+    /// password is unchanged stays logged in.
+    pub(crate) fn replaced_by(&self, source: &pb::SourceUsers) -> Option<Auth> {
+        let mut auth = Auth::with_scalars(source.is_enabled, source.revision)?;
+        for role in &source.roles {
+            auth.set_role(Role::decode(role)?);
+        }
+        for user in &source.users {
+            let user = User::decode(user, source.revision)?;
+            let former = self.user(&user.name).filter(|former| former.password_hash == user.password_hash);
+            auth.set_user(User { since: former.map_or(user.since, |former| former.since), ..user });
+        }
+        for token in self.tokens.after(None) {
+            let hash_in = |auth: &Auth| auth.user(&token.user).map(|user| user.password_hash.clone());
+            if auth.is_enabled && hash_in(&auth) == hash_in(self) {
+                auth.tokens.set(token.clone());
+            }
+        }
+        Some(auth)
     }
 
     /// Returns whether authentication is enabled.

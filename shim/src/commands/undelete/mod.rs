@@ -13,7 +13,7 @@ use detcd_core::archive::{Archive, History, Point, Target};
 use detcd_core::encryption::Keyring;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::KeyValue;
-use detcd_core::types::Revision;
+use detcd_core::types::{ClusterId, Revision};
 use futures_util::future::LocalBoxFuture;
 
 use self::changes::Changes;
@@ -86,7 +86,10 @@ async fn perform(host: &Host, args: &Undelete) -> Result<(), String> {
     let (_, (key, _)) = keys.ranges().next().expect("there is a pattern");
     let first = pb::RangeRequest { key, count_only: true, ..Default::default() };
     let header = client.call::<pb::RangeResponse>("KV/Range", &first).await?.header.unwrap_or_default();
-    let history = if archive.is_some() { client.history().await } else { None };
+    let history = match &archive {
+        Some((location, keyring)) => find_history(client, location, keyring, ClusterId(header.cluster_id)).await?,
+        None => None,
+    };
     let is_foreign = archive.as_ref().map_or(Ok(false), |(location, _)| is_foreign(location, history))?;
     let sources = Sources { host, client, keys, revision: header.revision, archive, is_foreign, history };
     let changes =
@@ -120,6 +123,23 @@ async fn perform(host: &Host, args: &Undelete) -> Result<(), String> {
     }
     sources.print_remainder(changes, revision, &existing).await;
     write_back.refusals()
+}
+
+/// Returns the cluster's history. If the archive lacks that, as for etcd, returns that of the cluster's standby.
+async fn find_history(
+    client: &Client,
+    location: &Location,
+    keyring: &Keyring,
+    cluster: ClusterId,
+) -> Result<Option<History>, String> {
+    let own = client.history().await;
+    let blocking = &Blocking::new()?;
+    // The cluster's own history may suffice, so an archive that cannot be read is reported only where it is needed.
+    let Ok(reader) = ArchiveReader::new(blocking, location) else { return Ok(own) };
+    if reader.histories.iter().any(|history| Some(history.trunk()) == own) {
+        return Ok(own);
+    }
+    Ok(reader.standby_of(cluster, keyring).ok().flatten().or(own))
 }
 
 /// Returns whether `location` names another history than `own`, or a branch of it that has diverged.

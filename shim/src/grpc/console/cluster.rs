@@ -116,7 +116,19 @@ impl Console {
             json!({"member": member, "name": it.alarm().as_str_name()})
         };
         let store = json!({"keys": view.key_count(), "bytes": view.logical_bytes().0, "quota_bytes": self.quota_bytes});
+        let standby = view.standby().map(|state| {
+            let following = reached.get(&leader).and_then(|it| it.status.as_ref()?.following.as_ref());
+            json!({
+                "source": NodeId(state.source).to_string(),
+                "lag_s": following.map(|it| it.lag_s),
+                "error": following.and_then(|it| it.error.as_ref()),
+                "equal_revision": state.equal_revision,
+                "different_revision": state.differs.then_some(state.different_revision),
+                "stop_reason": (!state.stop_reason.is_empty()).then_some(&state.stop_reason),
+            })
+        });
         json!({
+            "standby": standby,
             "term": term,
             "revision": view.revision(),
             "members": view.members().map(member).collect::<Value>(),

@@ -57,7 +57,7 @@ async fn a_probe_that_would_take_http_2_is_answered_before_there_are_calls() {
     let (takes_calls, (_stop, stopping)) = (Arc::new(AtomicBool::new(false)), watch::channel(false));
     let server = Server::new(Probed(Arc::clone(&takes_calls)), 1 << 10, Manners::default(), Memory::new(1 << 20));
     let ports = vec![Port { listener: Listener::Network(listener), acceptor }];
-    let _tasks = all(&host, ports, &[], server, connections(64).0, Arc::default(), &stopping);
+    let _tasks = all(&host, ports, &[], Arc::new(server), connections(64).0, Arc::default(), &stopping);
 
     let dial = async |offered: &[&str]| {
         let mut roots = RootCertStore::empty();

@@ -40,6 +40,11 @@ const ELSEWHERE: &[Status] = &[
     // Needs a cut link or a bad disk: the drill `stranded_member`.
     Status::Stranded,
     Status::NotForwarded,
+    // Only a standby returns these: the tests of core's standby, and `backups::standby`.
+    Status::Standby,
+    Status::NotStandby,
+    Status::StandbyOutdated,
+    Status::StandbyDiverged,
     // Never returned: a read whose leader is gone is retried with the next leader.
     Status::LeaderChanged,
     // The Lock and Election services have tests of their own.

@@ -75,7 +75,7 @@ const FLOORS: [&[&str]; 10] = [
     &["activity", "job", "memory_probe", "pinned", "watch_message"],
     &["effect"],
     &["disk_queue"],
-    &["api", "consensus", "lease_clock", "locks", "snapshot", "wal", "watch"],
+    &["api", "consensus", "lease_clock", "locks", "snapshot", "standby", "wal", "watch"],
     &["backup", "node"],
     &["archive", "released", "testing"],
 ];
@@ -94,7 +94,7 @@ const SHIM_FLOORS: &[&[&str]] = &[
     &["disk", "load", "net"],
     &["client", "encryption", "metrics", "users"],
     &["peers", "traces"],
-    &["archive"],
+    &["archive", "standby"],
     &["grpc"],
     // Observers.
     &["observe"],

@@ -1,0 +1,130 @@
+//! The log entries and the replicated state of a standby. etcd has none of these messages.
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::{LeaseGrantRequest, ResponseHeader};
+use crate::proto::mvccpb::Event;
+
+/// What a cluster remembers for as long as it is a standby.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct StandbyState {
+    /// The cluster ID of the source.
+    #[prost(uint64, tag = "1")]
+    pub source: u64,
+    /// The revisions at which the source was bumped before the seed. etcd's `HashKV` covers their markers.
+    #[prost(int64, repeated, tag = "2")]
+    pub bumps: Vec<i64>,
+    /// The number of the current takeover. Those with a lower number can no longer promote.
+    #[prost(uint64, tag = "3")]
+    pub takeover: u64,
+    /// Whether the current takeover has fenced the source, and the standby has all of its data.
+    #[prost(bool, tag = "4")]
+    pub is_drained: bool,
+    /// The last revision at which the hashes were equal, or 0.
+    #[prost(int64, tag = "5")]
+    pub equal_revision: i64,
+    /// The last revision at which the hashes differed, or 0.
+    #[prost(int64, tag = "6")]
+    pub different_revision: i64,
+    /// Whether they differed in the last comparison.
+    #[prost(bool, tag = "7")]
+    pub differs: bool,
+    /// Why the standby has stopped following for good; empty while it follows.
+    #[prost(string, tag = "8")]
+    pub stop_reason: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct StandbyRequest {
+    #[prost(oneof = "StandbyChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    pub change: Option<StandbyChange>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum StandbyChange {
+    /// Writes the source's next revision.
+    #[prost(message, tag = "1")]
+    Revision(SourceRevision),
+    #[prost(message, tag = "2")]
+    Leases(SourceLeases),
+    /// Replaces all users and roles.
+    #[prost(message, tag = "3")]
+    Users(SourceUsers),
+    #[prost(message, tag = "4")]
+    Compared(HashComparison),
+    /// Stops following, for this reason.
+    #[prost(string, tag = "5")]
+    Stop(String),
+    /// Ends the current takeover, and gives the next one its number.
+    #[prost(message, tag = "6")]
+    NextTakeover(()),
+    #[prost(message, tag = "7")]
+    Drain(TakeoverPoint),
+    #[prost(message, tag = "8")]
+    Promote(TakeoverPoint),
+    /// Promotes without a fence. Adds this to the revision, and compacts there.
+    #[prost(int64, tag = "9")]
+    Force(i64),
+}
+
+/// All events of one revision, in order.
+#[derive(Clone, PartialEq, Message)]
+pub struct SourceRevision {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    #[prost(message, repeated, tag = "2")]
+    pub events: Vec<Event>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SourceLeases {
+    /// Leases to grant, or to give another TTL.
+    #[prost(message, repeated, tag = "1")]
+    pub granted: Vec<LeaseGrantRequest>,
+    /// Leases to remove, unless they have keys.
+    #[prost(int64, repeated, tag = "2")]
+    pub ended: Vec<i64>,
+}
+
+/// Users and roles are in etcd's storage format.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub struct SourceUsers {
+    #[prost(bool, tag = "1")]
+    pub is_enabled: bool,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub roles: Vec<Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub users: Vec<Bytes>,
+}
+
+secret!(SourceUsers shows is_enabled, revision);
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct HashComparison {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    #[prost(bool, tag = "2")]
+    pub is_equal: bool,
+}
+
+/// A takeover, and the revision at which it has fenced the source.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct TakeoverPoint {
+    #[prost(uint64, tag = "1")]
+    pub takeover: u64,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct StandbyResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: Option<ResponseHeader>,
+    /// The number of the current takeover, after the change.
+    #[prost(uint64, tag = "2")]
+    pub takeover: u64,
+}

@@ -1,0 +1,98 @@
+//! Stops the writes of a running cluster, for `migrate` and `takeover`.
+//!
+//! The fence is a CORRUPT alarm for a member ID that does not exist. etcd then rejects, at apply time and on every
+//! member, all requests that change keys or leases. Reads and changes of users and members go on. In 3.5, raising or
+//! clearing NOSPACE replaces the applier, and lifts the fence although the alarm stays listed. So the fence is probed.
+
+use detcd_core::api::Status;
+use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
+use detcd_core::types::Revision;
+
+use crate::client::{CallError, Client, Endpoints};
+use crate::os::urls::Url;
+
+/// What must not change behind a fence.
+#[derive(Debug, PartialEq)]
+pub(super) struct Standing {
+    pub cluster_id: u64,
+    pub revision: Revision,
+    /// Whether authentication is enabled, and its revision. etcd 3.4 does not report them.
+    pub auth: Option<(bool, u64)>,
+    pub members: Vec<pb::Member>,
+}
+
+/// Raises or clears the fence with this member ID, or lists the alarms of all kinds.
+pub(super) async fn change_alarm(
+    client: &Client,
+    action: AlarmAction,
+    member_id: u64,
+) -> Result<Vec<pb::AlarmMember>, CallError> {
+    let kind = if action == AlarmAction::Get { AlarmType::None } else { AlarmType::Corrupt };
+    let request = pb::AlarmRequest { action: action.into(), member_id, alarm: kind.into() };
+    Ok(client.call::<pb::AlarmResponse>("Maintenance/Alarm", &request).await?.alarms)
+}
+
+/// Returns whether a member rejects writes. The probe goes through the log, so the member has then applied the fence.
+pub(super) async fn rejects_writes(client: &Client) -> Result<bool, CallError> {
+    match client.call::<pb::LeaseRevokeResponse>("Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id: 0 }).await {
+        Err(error) if error.is(Status::Corrupt) => Ok(true),
+        Err(error) if !error.is(Status::LeaseNotFound) => Err(error),
+        _ => Ok(false),
+    }
+}
+
+pub(super) async fn standing(client: &Client) -> Result<Standing, CallError> {
+    let header = client.current().await?;
+    let auth = match client.call::<pb::AuthStatusResponse>("Auth/AuthStatus", &pb::AuthStatusRequest {}).await {
+        Err(error) if error.message.starts_with("unknown method") => None,
+        status => status.map(|status| Some((status.enabled, status.auth_revision)))?,
+    };
+    let mut members = client.members().await?.members;
+    members.sort_by_key(|member| member.id);
+    Ok(Standing { cluster_id: header.cluster_id, revision: header.revision, auth, members })
+}
+
+/// Connects to each voter, through the given endpoints or else its advertised URLs. Also returns the others.
+pub(super) async fn connect_voters(
+    endpoints: &Endpoints,
+    first: &Client,
+) -> Result<(Vec<Client>, Vec<pb::Member>), String> {
+    let listed = first.members().await?;
+    let cluster_id = listed.header.unwrap_or_default().cluster_id;
+    let mut unreached: Vec<pb::Member> = listed.members.into_iter().filter(|member| !member.is_learner).collect();
+    let advertised =
+        unreached.iter().flat_map(|it| it.client_ur_ls.iter().map(|url| (Some(it.id), Url::parse(url).ok())));
+    let given = endpoints.urls.iter().map(|(_, url)| (None, Some(url.clone())));
+    let mut clients = Vec::new();
+    for (id, url) in given.chain(advertised).collect::<Vec<_>>() {
+        let Some(url) = url.filter(|_| id.is_none_or(|id| unreached.iter().any(|it| it.id == id))) else { continue };
+        let Ok(client) = endpoints.connect(&url).await else { continue };
+        let Ok(status) = client.status().await else {
+            continue;
+        };
+        let header = status.header.unwrap_or_default();
+        if header.cluster_id != cluster_id && id.is_none() {
+            return Err(format!("--endpoints: {url} and {} belong to different clusters", first.url));
+        }
+        if let Some(at) = unreached.iter().position(|it| it.id == header.member_id && header.cluster_id == cluster_id) {
+            unreached.remove(at);
+            clients.push(client);
+        }
+    }
+    if clients.is_empty() {
+        Err("no voting member reports its status; the user needs the root role".into())
+    } else {
+        Ok((clients, unreached))
+    }
+}
+
+/// Checks that every member rejects writes, and returns the state of the cluster.
+pub(super) async fn fenced_standing(voters: &[Client]) -> Result<Standing, String> {
+    for voter in voters {
+        if !rejects_writes(voter).await? {
+            return Err(format!("{} accepts writes, because an alarm was raised or cleared meanwhile", voter.url));
+        }
+    }
+    Ok(standing(&voters[0]).await?)
+}

@@ -1,0 +1,242 @@
+//! `detcd takeover`: promotes a standby in place of its source, or calls that off. [`detcd_core::standby::takeover`] has
+//! the rules. The command keeps no state of its own, so a killed run can be repeated or undone from anywhere.
+
+mod source;
+mod standby;
+
+use std::time::Duration;
+
+use detcd_core::api::Status;
+use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_core::proto::etcdserverpb::{StandbyState, TakeoverPoint};
+use detcd_core::standby::takeover::{Conditions, Evidence, Fence, Start, decide};
+use detcd_core::types::ClusterId;
+use futures_util::future::BoxFuture;
+
+use self::source::Source;
+use self::standby::Standby;
+use super::fence::{change_alarm, connect_voters, fenced_standing};
+use crate::client::Client;
+use crate::config::arguments::ClientFlags;
+pub use crate::config::arguments::Takeover;
+use crate::grpc::standby::Step;
+use crate::os::blocking::Blocking;
+use crate::os::host::Host;
+use crate::os::shell;
+use crate::os::terminal::say;
+use crate::os::urls::Url;
+use crate::recovery::newest::names;
+
+/// A takeover that has not drained the standby this long after the fence is called off.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+const UNDO: &str = "`detcd takeover --undo`";
+
+/// One run of the command.
+struct Run<'a> {
+    host: &'a Host,
+    args: &'a Takeover,
+    standby: Standby,
+    state: StandbyState,
+    source: Source,
+}
+
+/// Takes over, or calls a takeover off. Returns what to do next, or a one-line error.
+pub fn takeover(args: &Takeover) -> Result<String, String> {
+    Blocking::command(async |host| run(host, args).await)
+}
+
+/// Like [`takeover`], on any host.
+pub async fn run(host: &Host, args: &Takeover) -> Result<String, String> {
+    run_boxed(host, args).await
+}
+
+/// Keeps the code of the future in this crate, as `Member::start_boxed` does.
+fn run_boxed<'a>(host: &'a Host, args: &'a Takeover) -> BoxFuture<'a, Result<String, String>> {
+    Box::pin(perform(host, args))
+}
+
+async fn perform(host: &Host, args: &Takeover) -> Result<String, String> {
+    if args.stop_command.is_none() && !(args.is_dry_run || args.undoes || args.is_forced) {
+        return Err("usage: detcd takeover --stop-command COMMAND, --dry-run, --undo or --force".into());
+    }
+    let standby = Standby::connect(&args.client.resolve(host)?).await?;
+    let Some(state) = standby.report.state.clone() else {
+        return match args.undoes || args.is_dry_run {
+            true => Err(not_a_standby(&standby)),
+            false => Ok(format!("nothing to do: {} is not a standby, or has been promoted\n", standby.leader().url)),
+        };
+    };
+    let endpoints = args.source_endpoints.clone().unwrap_or_else(|| standby.report.source_endpoints.clone());
+    let endpoints = ClientFlags { endpoints, ..args.client.clone() }.resolve(host);
+    let endpoints = endpoints.map_err(|why| why.replace("--endpoints", "--source-endpoints"))?;
+    let run = Run { host, args, standby, source: Source { endpoints, cluster: ClusterId(state.source) }, state };
+    if args.undoes {
+        return run.undo().await;
+    }
+    let first = run.source.connect().await;
+    let source_serves = first.is_ok() || run.standby.report.reaches_source;
+    let start = decide(&Evidence { standby: &run.state, source_serves, is_forced: args.is_forced });
+    let with_cause = |why: &str| first.as_ref().err().map_or(why.into(), |cause| format!("{why}: {cause}"));
+    match start.map_err(with_cause)? {
+        Start::Fence => run.fence_and_promote(&first.map_err(|why| format!("cannot reach the source: {why}"))?).await,
+        Start::StopSource if args.is_dry_run => {
+            Ok("an earlier run has drained the standby; the takeover can go on\n".into())
+        }
+        Start::StopSource => {
+            say("an earlier run has drained the standby");
+            let point = TakeoverPoint { takeover: run.state.takeover, revision: run.standby.report.revision };
+            run.stop_and_promote(point, run.source.urls()).await
+        }
+        Start::Force => run.force().await,
+    }
+}
+
+fn not_a_standby(standby: &Standby) -> String {
+    format!(
+        "{} is not a standby. If it has been promoted, it may have new writes: go back with `detcd migrate --save`",
+        standby.leader().url
+    )
+}
+
+impl Run<'_> {
+    fn fence_of(&self, takeover: u64) -> Fence {
+        Fence::new(self.standby.report.incarnation, takeover)
+    }
+
+    async fn fence_and_promote(&self, first: &Client) -> Result<String, String> {
+        if self.args.is_dry_run {
+            self.check(first, self.fence_of(self.state.takeover)).await?;
+            return Ok(self.describe_plan());
+        }
+        let takeover = self.standby.step(Step::Next, None).await?.takeover;
+        let fence = self.fence_of(takeover);
+        let mut has_asked_for_drain = false;
+        let fenced = async {
+            let voters = self.check(first, fence).await?;
+            let drain = self.fence_and_drain(&voters, takeover, &mut has_asked_for_drain);
+            let point = self.host.within(DRAIN_TIMEOUT, drain).await.ok_or("timed out behind the fence")??;
+            Ok::<_, String>((point, voters.into_iter().map(|voter| voter.url.clone()).collect()))
+        };
+        let why = match fenced.await {
+            Ok((point, urls)) => return self.stop_and_promote(point, urls).await,
+            Err(why) => why,
+        };
+        let lifted =
+            if has_asked_for_drain { self.undo().await.map(drop) } else { self.source.lift_before(fence.next()).await };
+        Err(match lifted {
+            Ok(()) => format!("{why}; the takeover is called off, and has left no fence"),
+            Err(_) => format!("{why}; the source may be fenced: repeat this command, or run {UNDO}"),
+        })
+    }
+
+    /// Checks the conditions. Returns the voters of the source that answer.
+    async fn check(&self, first: &Client, fence: Fence) -> Result<Vec<Client>, String> {
+        let (voters, unreached) = connect_voters(&self.source.endpoints, first).await?;
+        if unreached.len() >= voters.len() {
+            return Err(format!("{} of the source did not answer; list them in --source-endpoints", names(&unreached)));
+        } else if !unreached.is_empty() {
+            say(format!("warning: {} of the source did not answer, and must be stopped, too", names(&unreached)));
+        }
+        if !self.standby.unreached.is_empty() {
+            return Err(format!("{} of the standby did not answer", names(&self.standby.unreached)));
+        }
+        fence.check_alarms(&change_alarm(first, AlarmAction::Get, 0).await?)?;
+        let source = self.source.statuses(&voters).await?;
+        let report = self.standby.step(Step::Prepare, None).await?;
+        let standby = report.state.as_ref().ok_or(Status::NotStandby.message())?;
+        let lag = Duration::try_from_secs_f64(report.lag_s).unwrap_or(Duration::MAX);
+        let unmet = Conditions { standby, alarms: &report.alarms, lag, source: &source }.unmet();
+        if !unmet.is_empty() {
+            return Err(unmet.join("; "));
+        }
+        say(format!(
+            "checked: equal hashes at revision {}, the same users and leases, a lag of {} ms, and no alarm",
+            standby.equal_revision,
+            lag.as_millis()
+        ));
+        Ok(voters)
+    }
+
+    fn describe_plan(&self) -> String {
+        let addresses = match self.standby.takeover_urls.is_empty() {
+            true => "no member has --takeover-listen-urls, so the stop command must move the clients".into(),
+            false => format!("the standby will listen on {}", self.standby.takeover_urls.join(", ")),
+        };
+        format!("the takeover can begin; {addresses}\n")
+    }
+
+    async fn fence_and_drain(
+        &self,
+        voters: &[Client],
+        takeover: u64,
+        has_asked_for_drain: &mut bool,
+    ) -> Result<TakeoverPoint, String> {
+        let fence = self.fence_of(takeover);
+        change_alarm(&voters[0], AlarmAction::Activate, fence.member_id()).await?;
+        let fenced = fenced_standing(voters).await?;
+        fence.check_alarms(&change_alarm(&voters[0], AlarmAction::Get, 0).await?)?;
+        say(format!("fenced the source at revision {}; until the promotion, {UNDO} calls this off", fenced.revision));
+        let point = TakeoverPoint { takeover, revision: fenced.revision };
+        *has_asked_for_drain = true;
+        self.standby.step(Step::Drain, Some(point)).await?;
+        if fenced_standing(voters).await? != fenced {
+            return Err("keys, users or members of the source changed behind the fence".into());
+        }
+        say("drained: the standby has all of the source's data, and holds the calls that arrive");
+        Ok(point)
+    }
+
+    /// Stops the source, whose members are at `urls`, and promotes a drained standby.
+    async fn stop_and_promote(&self, point: TakeoverPoint, urls: Vec<Url>) -> Result<String, String> {
+        let steps = async {
+            self.run_stop_command().await?;
+            let deadline = self.host.now() + self.args.timeout;
+            self.source.wait_until_stopped(&urls, deadline).await?;
+            say("stopped the source");
+            self.standby.wait_until_listening(deadline).await?;
+            self.standby.step(Step::Promote, Some(point)).await
+        };
+        let advice = format!("repeat this command to go on; to call it off, run {UNDO} and start the source");
+        let revision = steps.await.map_err(|why| format!("{why}; the source is fenced: {advice}"))?.revision;
+        Ok(format!(
+            "promoted the standby at revision {revision}; no write is lost\n\
+             Keep the old members stopped. They stay fenced, but would serve stale reads.\n"
+        ))
+    }
+
+    async fn run_stop_command(&self) -> Result<(), String> {
+        let Some(command) = &self.args.stop_command else { return Ok(()) };
+        let ended =
+            self.host.within(self.args.timeout, shell::run(command)).await.ok_or("--stop-command: timed out")?;
+        ended.map_err(|error| format!("--stop-command: {error}"))
+    }
+
+    async fn force(&self) -> Result<String, String> {
+        let before = self.standby.report.revision;
+        let risks = format!(
+            "warning: writes of the source after revision {before} are lost, and its users and leases may be outdated\n\
+             warning: the source is not fenced, and would accept writes if it came back; keep it stopped\n"
+        );
+        let risks = match self.state.differs || !self.state.stop_reason.is_empty() {
+            true => format!("{risks}warning: {}\n", detcd_core::standby::describe(&self.state)),
+            false => risks,
+        };
+        if self.args.is_dry_run {
+            return Ok(format!("the source does not serve, so the promotion can be forced\n{risks}"));
+        }
+        self.run_stop_command().await?;
+        let revision = self.standby.step(Step::Force, None).await?.revision;
+        Ok(format!("promoted the standby, bumped its revision to {revision}, and marked it compacted\n{risks}"))
+    }
+
+    /// Ends every takeover so far, and only then lifts their fences.
+    async fn undo(&self) -> Result<String, String> {
+        let takeover = self.standby.step_anywhere(Step::Next).await?.takeover;
+        let lifted = self.source.lift_before(self.fence_of(takeover)).await;
+        lifted.map_err(|why| {
+            format!("the standby has released its addresses; start the source, and run {UNDO} again to lift its fence: {why}")
+        })?;
+        Ok("called off: the source has no fence of this standby, which follows it again\n".into())
+    }
+}

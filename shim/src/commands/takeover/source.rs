@@ -1,0 +1,99 @@
+//! The calls of a takeover to the source.
+
+use std::time::Duration;
+
+use detcd_core::Instant;
+use detcd_core::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
+use detcd_core::standby::takeover::Fence;
+use detcd_core::types::ClusterId;
+use futures_util::future::join_all;
+
+use crate::client::{Client, Endpoints};
+use crate::commands::fence::change_alarm;
+use crate::net::http_client::exchange;
+use crate::net::tls::Http;
+use crate::os::terminal::say;
+use crate::os::urls::Url;
+
+/// A member counts as stopped if it is silent for this long. The fence keeps it from accepting writes in any case.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(5);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
+const METRICS_BYTES_MAX: usize = 16 << 20;
+
+/// The cluster that the standby follows.
+pub(super) struct Source {
+    pub endpoints: Endpoints,
+    pub cluster: ClusterId,
+}
+
+impl Source {
+    pub async fn connect(&self) -> Result<Client, String> {
+        Ok(crate::standby::source::connect(&self.endpoints, Some(self.cluster)).await?.0)
+    }
+
+    pub fn urls(&self) -> Vec<Url> {
+        self.endpoints.urls.iter().map(|(_, url)| url.clone()).collect()
+    }
+
+    /// Returns the status of each voter, with its quota if that can be found.
+    pub async fn statuses(&self, voters: &[Client]) -> Result<Vec<pb::StatusResponse>, String> {
+        let mut statuses = Vec::new();
+        for voter in voters {
+            let mut status = voter.status().await?;
+            if status.db_size_quota == 0 {
+                let quota = self.endpoints.host.within(METRICS_TIMEOUT, self.quota_in_metrics(&voter.url)).await;
+                match quota.flatten() {
+                    Some(quota) => status.db_size_quota = quota,
+                    None => say(format!("warning: the quota of {} is unknown, and was not checked", voter.url)),
+                }
+            }
+            statuses.push(status);
+        }
+        Ok(statuses)
+    }
+
+    /// The status of etcd 3.5 lacks the quota.
+    async fn quota_in_metrics(&self, url: &Url) -> Option<i64> {
+        let stream = self.endpoints.tls.dial(url, Http::One).await.ok()?;
+        let request = http::Request::get("/metrics").header("host", url.host()).body(Default::default());
+        let (_, text) = exchange(&self.endpoints.host, stream, request, METRICS_BYTES_MAX).await.ok()?;
+        let mut lines = str::from_utf8(&text).ok()?.lines();
+        let quota: f64 = lines.find_map(|line| line.strip_prefix("etcd_server_quota_backend_bytes "))?.parse().ok()?;
+        Some(quota as i64)
+    }
+
+    /// Lifts the fences that `fence` supersedes.
+    pub async fn lift_before(&self, fence: Fence) -> Result<(), String> {
+        let client = self.connect().await?;
+        for alarm in change_alarm(&client, AlarmAction::Get, 0).await? {
+            if fence.supersedes(&alarm) {
+                change_alarm(&client, AlarmAction::Deactivate, alarm.member_id).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until no member answers at `urls`.
+    pub async fn wait_until_stopped(&self, urls: &[Url], deadline: Instant) -> Result<(), String> {
+        let host = &self.endpoints.host;
+        // A login needs a quorum, so a last member would seem silent.
+        let endpoints = &Endpoints { login: None, ..self.endpoints.clone() };
+        let wait = async |url: &Url| {
+            while host.within(PROBE_TIMEOUT, self.answers(endpoints, url)).await == Some(true) {
+                if host.now() >= deadline {
+                    return Err(format!("{url} still answers; --stop-command must kill each member of the source"));
+                }
+                host.sleep(PROBE_INTERVAL).await;
+            }
+            Ok(())
+        };
+        join_all(urls.iter().map(wait)).await.into_iter().collect()
+    }
+
+    /// Returns whether a server answers at `url`, other than a detcd of another cluster, such as the standby.
+    async fn answers(&self, endpoints: &Endpoints, url: &Url) -> bool {
+        let Ok(client) = endpoints.connect(url).await else { return false };
+        client.ask_for_history().await.is_ok_and(|history| history.is_none_or(|it| it.cluster_id == self.cluster))
+    }
+}

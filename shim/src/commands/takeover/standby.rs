@@ -1,0 +1,82 @@
+//! The calls of a takeover to the standby.
+
+use std::time::Duration;
+
+use detcd_core::Instant;
+use detcd_core::proto::etcdserverpb::{self as pb, TakeoverPoint};
+use detcd_wire::grpc::Code;
+
+use crate::client::{Client, Endpoints};
+use crate::commands::fence::connect_voters;
+use crate::grpc::standby::{Step, TAKEOVER, TakeoverRequest, TakeoverResponse};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The voters of the standby.
+pub(super) struct Standby {
+    endpoints: Endpoints,
+    voters: Vec<Client>,
+    leader: usize,
+    pub unreached: Vec<pb::Member>,
+    /// The leader's state at the start.
+    pub report: TakeoverResponse,
+    /// The `--takeover-listen-urls` of all voters.
+    pub takeover_urls: Vec<String>,
+}
+
+async fn call(client: &Client, step: Step, point: Option<TakeoverPoint>) -> Result<TakeoverResponse, String> {
+    match client.call_at(TAKEOVER, &TakeoverRequest { step: step.into(), point }).await {
+        Err(error) if error.code == Code::Unimplemented => {
+            Err(format!("--endpoints: {} is not a detcd standby", client.url))
+        }
+        result => Ok(result?),
+    }
+}
+
+impl Standby {
+    pub async fn connect(endpoints: &Endpoints) -> Result<Standby, String> {
+        let (voters, unreached) = connect_voters(endpoints, &endpoints.connect_any().await?).await?;
+        let mut reports = Vec::new();
+        for voter in &voters {
+            reports.push(call(voter, Step::Report, None).await?);
+        }
+        let takeover_urls = reports.iter().flat_map(|report| report.takeover_urls.clone()).collect();
+        let leader = reports.iter().position(|report| report.is_leader);
+        let leader = leader.ok_or("the standby's leader did not answer; list it in --endpoints")?;
+        let report = reports.swap_remove(leader);
+        Ok(Standby { endpoints: endpoints.clone(), voters, leader, unreached, report, takeover_urls })
+    }
+
+    pub fn leader(&self) -> &Client {
+        &self.voters[self.leader]
+    }
+
+    /// Takes a step on the member that was the leader at the start.
+    pub async fn step(&self, step: Step, point: Option<TakeoverPoint>) -> Result<TakeoverResponse, String> {
+        call(self.leader(), step, point).await
+    }
+
+    /// Takes a step on any member that works now.
+    pub async fn step_anywhere(&self, step: Step) -> Result<TakeoverResponse, String> {
+        call(&self.endpoints.connect_any().await?, step, None).await
+    }
+
+    /// Waits until each voter listens on its `--takeover-listen-urls`.
+    pub async fn wait_until_listening(&self, deadline: Instant) -> Result<(), String> {
+        let host = &self.endpoints.host;
+        for voter in &self.voters {
+            loop {
+                let report = call(voter, Step::Report, None).await?;
+                if report.takeover_urls.is_empty() || report.is_listening {
+                    break;
+                } else if report.state.is_some_and(|state| !state.is_drained) {
+                    return Err("the takeover was called off, or the source has accepted a write".into());
+                } else if host.now() >= deadline {
+                    return Err(format!("{} cannot listen on {}", voter.url, report.takeover_urls.join(", ")));
+                }
+                host.sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,146 @@
+//! Implements `detcdpb.Standby/Takeover`, the call of `detcd takeover`. etcd has no such service.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use detcd_core::proto::etcdserverpb::{self as pb, StandbyChange};
+use detcd_core::types::Revision;
+use detcd_core::{Role, api};
+use detcd_wire::grpc::{Code, Status};
+
+use super::status::to_grpc;
+use super::{CallMetadata, Services};
+use crate::driver::health;
+use crate::standby::{Standby, Work, propose};
+
+pub(crate) const TAKEOVER: &str = "/detcdpb.Standby/Takeover";
+
+/// What a forced promotion adds to the revision, as etcd recommends for a restore under Kubernetes.
+const FORCED_BUMP: Revision = 1_000_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum Step {
+    /// Changes nothing.
+    Report = 0,
+    Next = 1,
+    Prepare = 2,
+    Drain = 3,
+    Promote = 4,
+    Force = 5,
+}
+
+#[derive(prost::Message)]
+pub(crate) struct TakeoverRequest {
+    #[prost(enumeration = "Step", tag = "1")]
+    pub step: i32,
+    /// For `Drain` and `Promote`.
+    #[prost(message, optional, tag = "2")]
+    pub point: Option<pb::TakeoverPoint>,
+}
+
+/// The member's state after the step.
+#[derive(Clone, prost::Message)]
+pub(crate) struct TakeoverResponse {
+    /// `None` if the cluster is not a standby.
+    #[prost(message, optional, tag = "1")]
+    pub state: Option<pb::StandbyState>,
+    /// After `Next`, the number that this very step has committed. A concurrent one may have raised that of `state`.
+    #[prost(uint64, tag = "2")]
+    pub takeover: u64,
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+    #[prost(uint64, tag = "4")]
+    pub incarnation: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub alarms: Vec<pb::AlarmMember>,
+    #[prost(bool, tag = "6")]
+    pub is_leader: bool,
+    /// The member's `--standby-of`.
+    #[prost(string, tag = "7")]
+    pub source_endpoints: String,
+    /// Only the leader knows these two.
+    #[prost(bool, tag = "8")]
+    pub reaches_source: bool,
+    #[prost(double, tag = "9")]
+    pub lag_s: f64,
+    /// The member's `--takeover-listen-urls`, and whether it listens there.
+    #[prost(string, repeated, tag = "10")]
+    pub takeover_urls: Vec<String>,
+    #[prost(bool, tag = "11")]
+    pub is_listening: bool,
+}
+
+impl Services {
+    /// Lets root take over through this member's standby task.
+    pub(crate) fn serve_standby(&self, standby: Arc<Standby>) {
+        self.standby.get_or_init(|| standby);
+    }
+
+    pub(super) async fn take_over(
+        self: Arc<Self>,
+        metadata: CallMetadata,
+        request: TakeoverRequest,
+    ) -> Result<TakeoverResponse, Status> {
+        self.authorize_backup(&metadata, "takeover").await?;
+        let step = Step::try_from(request.step).map_err(|_| to_grpc(api::Status::UnknownMethod))?;
+        let point = request.point.unwrap_or_default();
+        let mut takeover = 0;
+        let mut commit =
+            async |change| propose(&self.calls, change).await.map(|it| takeover = it.takeover).map_err(to_grpc);
+        match step {
+            Step::Report => health::read(&self.calls, false).await.map_err(to_grpc)?,
+            Step::Next => commit(StandbyChange::NextTakeover(())).await?,
+            Step::Prepare => self.demand(Work::Prepare).await?,
+            Step::Drain => self.demand(Work::Drain(point)).await?,
+            Step::Promote => commit(StandbyChange::Promote(point)).await?,
+            Step::Force => commit(StandbyChange::Force(FORCED_BUMP)).await?,
+        }
+        let view = self.calls.view();
+        if step != Step::Report {
+            let from = crate::os::socket::origin(metadata.credentials.address());
+            tracing::info!(?step, from, revision = view.revision(), "took a step of a takeover");
+        }
+        let standby = self.standby.get();
+        Ok(TakeoverResponse {
+            state: view.standby().cloned(),
+            takeover,
+            revision: view.revision(),
+            incarnation: view.founding(),
+            alarms: view.alarms(),
+            is_leader: self.calls.status().role == Role::Leader,
+            source_endpoints: standby.map(|it| it.settings.source.endpoints.clone()).unwrap_or_default(),
+            reaches_source: standby.is_some_and(|it| it.reaches_source()),
+            lag_s: standby.and_then(|it| it.following()).unwrap_or_default().lag_s,
+            takeover_urls: standby.iter().flat_map(|it| &it.settings.takeover_urls).map(ToString::to_string).collect(),
+            is_listening: standby.is_some_and(|it| it.is_listening.load(Ordering::Relaxed)),
+        })
+    }
+
+    async fn demand(&self, work: Work) -> Result<(), Status> {
+        let refusal = |why: String| Status::new(Code::FailedPrecondition, why);
+        let standby = self.standby.get().ok_or_else(|| refusal("the member runs without --standby-of".into()))?;
+        standby.demand(work).await.map_err(refusal)
+    }
+
+    /// Adds the lag to the status of a standby's leader.
+    pub(super) fn add_lag(&self, status: &mut pb::StatusResponse) {
+        let Some(following) = self.standby.get().and_then(|standby| standby.following()) else { return };
+        if self.calls.view().standby().is_some() {
+            let error = following.error.map_or(String::new(), |error| format!("; {error}"));
+            status.errors.push(format!("standby lag: {:.3} s{error}", following.lag_s));
+        }
+    }
+
+    /// Waits until a takeover is called off after its drain. Its clients must return to the source.
+    pub(super) async fn called_off(&self) {
+        if self.standby.get().is_none() {
+            return std::future::pending().await;
+        }
+        // Boxed, so that the streams of other members stay small.
+        Box::pin(async {
+            self.calls.published().takes_over_is(true).await;
+            self.calls.published().takes_over_is(false).await;
+        })
+        .await;
+    }
+}

@@ -1,0 +1,40 @@
+//! Runs an operator's command line, with a shell if there is one.
+
+use std::io;
+use std::path::Path;
+use std::process::Stdio;
+
+use super::environment;
+use super::fs::fs;
+
+pub(crate) const SHELL: &str = "/bin/sh";
+
+pub(crate) fn has_shell() -> bool {
+    fs().exists(Path::new(SHELL))
+}
+
+/// Returns the program and the arguments that run `command`. Without a shell, as in the container image, it must be one
+/// program with literal arguments.
+pub(crate) fn words(command: &str, has_shell: bool) -> io::Result<Vec<String>> {
+    if has_shell {
+        return Ok([SHELL, "-c", command].map(String::from).into());
+    }
+    let mut outside_single_quotes = command.trim().split('\'').step_by(2);
+    let needs_shell = outside_single_quotes.any(|part| part.contains(|it| "|&;<>()$`\n".contains(it)));
+    shlex::split(command).filter(|words| !needs_shell && !words.is_empty()).ok_or_else(|| {
+        io::Error::other(format!(
+            "there is no {SHELL}, so it must be one program with its arguments; put special characters in single quotes"
+        ))
+    })
+}
+
+/// Runs a command that shares this process's output, and fails unless it succeeds. Dropping the future kills it.
+pub(crate) async fn run(command: &str) -> io::Result<()> {
+    let words = words(command, has_shell())?;
+    if let Some(environment) = environment::current() {
+        return environment.run_program(&words).map(drop);
+    }
+    let mut program = tokio::process::Command::new(&words[0]);
+    let status = program.args(&words[1..]).stdin(Stdio::null()).kill_on_drop(true).status().await?;
+    if status.success() { Ok(()) } else { Err(io::Error::other(format!("failed with {status}"))) }
+}

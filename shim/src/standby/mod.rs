@@ -1,0 +1,297 @@
+//! `--standby-of`: the task with which a standby's leader follows the source. [`detcd_core::standby`] has the decisions.
+//!
+//! A session is one connection to the source. It ends at any error of its watch, and the next one continues from the
+//! store's revision, which is the only position.
+
+mod revisions;
+mod snapshot;
+pub(crate) mod source;
+mod upkeep;
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use detcd_core::api::{Caller, Request, Response, Status};
+use detcd_core::proto::etcdserverpb::{self as pb, StandbyChange};
+use detcd_core::types::{ClusterId, Revision};
+use detcd_core::{Instant, NodeStatus, Role};
+use tokio::sync::{mpsc, oneshot, watch};
+
+pub(crate) use self::snapshot::Snapshot;
+use self::upkeep::Upkeep;
+use crate::client::{CallError, Client, Endpoints};
+use crate::config::Config;
+use crate::config::standby::StandbyConfig;
+use crate::driver::calls::Calls;
+use crate::driver::health;
+use crate::driver::member_status::Following;
+use crate::logging::Repeated;
+use crate::metrics::StandbyMetrics;
+use crate::os::host::Host;
+
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a session doubles between these, until one has caught up.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// A member's part in following the source.
+pub(crate) struct Standby {
+    calls: Arc<Calls>,
+    config: Config,
+    pub settings: StandbyConfig,
+    endpoints: Endpoints,
+    metrics: StandbyMetrics,
+    /// `None` unless this member follows the source.
+    progress: Mutex<Option<Progress>>,
+    demands: mpsc::Sender<Demand>,
+    /// Whether the member listens on its `--takeover-listen-urls`.
+    pub is_listening: AtomicBool,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// How long the standby has taken to get the source's revision of the last probe.
+    lag: Duration,
+    /// The start of the oldest probe whose revision it does not have yet.
+    behind_since: Option<Instant>,
+    /// Why the last session has ended, until another one has caught up.
+    session_error: Option<String>,
+    upkeep_error: Option<String>,
+}
+
+/// A step of a takeover that only the leader can take.
+#[derive(Clone, Copy)]
+pub(crate) enum Work {
+    /// Catch up on everything, and compare the hashes.
+    Prepare,
+    /// Get the last changes of a fenced source, and commit that.
+    Drain(pb::TakeoverPoint),
+}
+
+pub(crate) struct Demand {
+    work: Work,
+    done: oneshot::Sender<Result<(), String>>,
+}
+
+/// Why a session has ended.
+enum Interruption {
+    Retry(String),
+    /// The source has proved that the standby cannot follow it.
+    Stop(String),
+}
+
+impl From<String> for Interruption {
+    fn from(why: String) -> Interruption {
+        Interruption::Retry(why)
+    }
+}
+
+impl From<CallError> for Interruption {
+    fn from(error: CallError) -> Interruption {
+        Interruption::Retry(error.into())
+    }
+}
+
+/// One connection to the source.
+struct Session<'a> {
+    standby: &'a Standby,
+    source: ClusterId,
+    client: Client,
+    /// The store's revision.
+    applied: watch::Sender<Revision>,
+}
+
+/// Proposes a change of the standby's state, on the member's own behalf. The future resolves when it is applied.
+pub(crate) fn propose(
+    calls: &Calls,
+    change: StandbyChange,
+) -> impl Future<Output = Result<pb::StandbyResponse, Status>> {
+    let call = calls.call(Caller::Member, Request::Standby(pb::StandbyRequest { change: Some(change) }));
+    async move {
+        match call.await? {
+            Response::Standby(response) => Ok(response),
+            other => unreachable!("a response has the name of its request, and this is {other:?}"),
+        }
+    }
+}
+
+/// Validates the flags that reach the source, and loads their files.
+pub(crate) fn endpoints(host: &Host, settings: &StandbyConfig) -> Result<Endpoints, String> {
+    let renamed = |why: String| why.replace("--endpoints", "--of").replace("--", "--standby-");
+    settings.source.resolve(host).map_err(renamed)
+}
+
+impl Standby {
+    /// Returns the handle, and the task that must run once the node has loaded.
+    pub fn new(
+        calls: &Arc<Calls>,
+        config: &Config,
+        settings: &StandbyConfig,
+        metrics: StandbyMetrics,
+    ) -> Result<(Arc<Standby>, impl Future<Output = ()> + use<>), String> {
+        let (demands, queue) = mpsc::channel(1);
+        let standby = Arc::new(Standby {
+            calls: Arc::clone(calls),
+            config: config.clone(),
+            settings: settings.clone(),
+            endpoints: endpoints(calls.host(), settings)?,
+            metrics,
+            progress: Mutex::default(),
+            demands,
+            is_listening: AtomicBool::new(false),
+        });
+        let own = Arc::clone(&standby);
+        let task = async move {
+            Snapshot::remove_leftover(&own.config.data_dir);
+            tokio::select! {
+                biased;
+                () = own.report_until_promoted() => {}
+                () = own.follow_while_leading(queue) => {}
+            }
+        };
+        Ok((standby, task))
+    }
+
+    /// Has the leader's task do a step of a takeover.
+    pub async fn demand(&self, work: Work) -> Result<(), String> {
+        let (done, result) = oneshot::channel();
+        drop(self.demands.send(Demand { work, done }).await);
+        result.await.unwrap_or_else(|_| Err("the standby has lost its leader or its source meanwhile".into()))
+    }
+
+    /// Returns how the standby keeps up, if this member follows the source.
+    pub fn following(&self) -> Option<Following> {
+        let now = self.calls.host().now();
+        self.lock_progress().as_ref().map(|progress| Following {
+            lag_s: progress.behind_since.map_or(progress.lag, |since| progress.lag.max(now - since)).as_secs_f64(),
+            error: progress.session_error.clone().or_else(|| progress.upkeep_error.clone()),
+        })
+    }
+
+    /// Returns whether the source has served this member's last probe.
+    pub fn reaches_source(&self) -> bool {
+        self.lock_progress().as_ref().is_some_and(|it| it.session_error.is_none() && it.behind_since.is_none())
+    }
+
+    fn lock_progress(&self) -> MutexGuard<'_, Option<Progress>> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn update_progress(&self, change: impl FnOnce(&mut Progress)) {
+        if let Some(progress) = self.lock_progress().as_mut() {
+            change(progress);
+        }
+    }
+
+    /// Keeps the metrics, the status and the log up to date.
+    async fn report_until_promoted(&self) {
+        let mut warning = Repeated::default();
+        loop {
+            let view = self.calls.view();
+            let state = view.standby().cloned();
+            let has_state = view.applied().0 > 0;
+            drop(view);
+            let following = state.as_ref().and(self.following());
+            if has_state {
+                self.metrics.set(state.as_ref(), following.as_ref());
+            }
+            let error = following.as_ref().and_then(|it| it.error.clone());
+            *self.calls.published().following.lock().unwrap_or_else(PoisonError::into_inner) = following;
+            let error = match state {
+                None if has_state => return tracing::info!("this cluster is not a standby; ignoring --standby-of"),
+                Some(state) if state.differs || !state.stop_reason.is_empty() => {
+                    Some(detcd_core::standby::describe(&state))
+                }
+                // The source is being stopped.
+                Some(state) if state.is_drained => None,
+                _ => error,
+            };
+            if let Some(error) = warning.due(error, self.calls.host().now()) {
+                tracing::warn!(error, "the standby does not match its source");
+            }
+            self.calls.host().sleep(REPORT_INTERVAL).await;
+        }
+    }
+
+    async fn follow_while_leading(&self, mut demands: mpsc::Receiver<Demand>) {
+        let mut status = self.calls.published().status();
+        let leads = |status: &NodeStatus| status.role == Role::Leader;
+        loop {
+            tokio::select! {
+                biased;
+                is_alive = async { status.wait_for(leads).await.is_ok() } => if !is_alive { return },
+                () = refuse(&mut demands, "this member is not the standby's leader") => {}
+            }
+            let behind_since = Some(self.calls.host().now());
+            *self.lock_progress() = Some(Progress { behind_since, ..Progress::default() });
+            tokio::select! {
+                biased;
+                () = async { drop(status.wait_for(|status| !leads(status)).await) } => {}
+                () = self.run_sessions(&mut demands) => {}
+            }
+            *self.lock_progress() = None;
+        }
+    }
+
+    /// Follows the source through one connection after the other. Never returns.
+    async fn run_sessions(&self, demands: &mut mpsc::Receiver<Demand>) {
+        let mut upkeep = Upkeep::new(self.calls.host().now());
+        let mut pause = RETRY_PAUSE_MIN;
+        loop {
+            let why = match self.run_session(&mut upkeep, demands).await {
+                Interruption::Retry(why) => why,
+                Interruption::Stop(why) => {
+                    // If this is lost, the next session finds the same reason.
+                    let _ = propose(&self.calls, StandbyChange::Stop(why.clone())).await;
+                    why
+                }
+            };
+            let now = self.calls.host().now();
+            self.update_progress(|progress| {
+                progress.behind_since.get_or_insert(now);
+                let has_failed_before = progress.session_error.replace(why.clone()).is_some();
+                pause = if has_failed_before { RETRY_PAUSE_MAX.min(pause * 2) } else { RETRY_PAUSE_MIN };
+            });
+            self.calls.host().within(pause, refuse(demands, &why)).await;
+        }
+    }
+
+    async fn run_session(&self, upkeep: &mut Upkeep, demands: &mut mpsc::Receiver<Demand>) -> Interruption {
+        let session = match self.connect().await {
+            Ok(session) => session,
+            Err(why) => return Interruption::Retry(why),
+        };
+        let revision = *session.applied.borrow();
+        tracing::info!(source = %session.client.url, revision, "following the source");
+        tokio::select! {
+            biased;
+            Err(why) = session.copy_revisions() => why,
+            Err(why) = session.probe_lag() => why,
+            never = upkeep.run(&session, demands) => match never {},
+        }
+    }
+
+    async fn connect(&self) -> Result<Session<'_>, String> {
+        health::read(&self.calls, false).await.map_err(own_error)?;
+        let state = self.calls.view().standby().cloned().ok_or_else(|| own_error(Status::NotStandby))?;
+        if !state.stop_reason.is_empty() {
+            return Err(state.stop_reason);
+        }
+        let source = ClusterId(state.source);
+        let (client, _) = source::connect(&self.endpoints, Some(source)).await?;
+        Ok(Session { standby: self, source, client, applied: watch::Sender::new(self.calls.view().revision()) })
+    }
+}
+
+/// Fails all demands. Never returns.
+async fn refuse(demands: &mut mpsc::Receiver<Demand>, why: &str) {
+    while let Some(demand) = demands.recv().await {
+        drop(demand.done.send(Err(why.into())));
+    }
+}
+
+/// Describes an error of the standby itself, as opposed to one of its source.
+fn own_error(status: Status) -> String {
+    format!("the standby: {status}")
+}

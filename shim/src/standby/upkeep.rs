@@ -1,0 +1,251 @@
+//! Follows what a watch does not show: the source's leases, compactions and users. Also compares the hashes, and takes
+//! the leader's steps of a takeover. An error here does not end the session.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use detcd_core::Instant;
+use detcd_core::api::{Caller, Request, Status};
+use detcd_core::backup::users_of_backup;
+use detcd_core::proto::etcdserverpb::{self as pb, StandbyChange};
+use detcd_core::standby::{Feed, KnownLeases, compare, has_users_of};
+use detcd_core::types::{LeaseId, Revision};
+use futures_util::future::try_join_all;
+use tokio::sync::mpsc;
+
+use super::{Demand, Interruption, Session, Snapshot, Work, own_error, propose, source};
+
+/// How often the TTLs of new leases are fetched.
+const TICK: Duration = Duration::from_secs(1);
+/// How often the source is asked for its leases, its compaction and its auth revision.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after a comparison that could not be made.
+const COMPARE_RETRY: Duration = Duration::from_secs(30);
+/// How often a takeover tries to compare, because a compaction can spoil an attempt.
+const COMPARE_ATTEMPTS: usize = 3;
+/// The pause after a snapshot for the users is this many times as long as its fetch.
+const SNAPSHOT_PAUSE_FACTOR: u32 = 10;
+const TTL_CALLS_MAX: usize = 64;
+const LEASES_PER_ENTRY_MAX: usize = 1000;
+
+/// What a leader remembers across its sessions.
+pub(super) struct Upkeep {
+    leases: KnownLeases,
+    poll_at: Instant,
+    compare_at: Instant,
+    snapshot_at: Instant,
+    /// The errors of the last poll and of the last comparison.
+    poll_error: Option<String>,
+    compare_error: Option<String>,
+}
+
+impl From<Interruption> for String {
+    fn from(interruption: Interruption) -> String {
+        let (Interruption::Retry(why) | Interruption::Stop(why)) = interruption;
+        why
+    }
+}
+
+impl Upkeep {
+    pub fn new(now: Instant) -> Upkeep {
+        let leases = KnownLeases::default();
+        Upkeep { leases, poll_at: now, compare_at: now, snapshot_at: now, poll_error: None, compare_error: None }
+    }
+
+    pub async fn run(&mut self, session: &Session<'_>, demands: &mut mpsc::Receiver<Demand>) -> Infallible {
+        let standby = session.standby;
+        loop {
+            self.do_what_is_due(session).await;
+            let error = self.poll_error.clone().or_else(|| self.compare_error.clone());
+            standby.update_progress(|progress| progress.upkeep_error = error);
+            let pause = TICK.min(standby.settings.compare_interval);
+            if let Some(Demand { work, done }) = standby.calls.host().within(pause, demands.recv()).await.flatten() {
+                drop(done.send(match work {
+                    Work::Prepare => self.prepare(session).await,
+                    Work::Drain(point) => self.drain(session, point).await,
+                }));
+            }
+        }
+    }
+
+    async fn do_what_is_due(&mut self, session: &Session<'_>) {
+        let host = session.standby.calls.host();
+        if host.now() >= self.poll_at {
+            self.poll_error = self.poll(session).await.err();
+        } else if let Err(why) = self.update_leases(session, &BTreeSet::new()).await {
+            self.poll_error = Some(why);
+        }
+        if host.now() >= self.compare_at {
+            drop(self.compare(session).await);
+        }
+    }
+
+    async fn poll(&mut self, session: &Session<'_>) -> Result<(), String> {
+        self.poll_at = session.standby.calls.host().now() + POLL_INTERVAL;
+        // Each is tried, so that one lasting error does not keep the store from being compacted.
+        let compaction = session.follow_compaction().await;
+        let leases = self.list_leases(session).await;
+        let users = self.follow_users(session).await;
+        compaction.and(leases).and(users)
+    }
+
+    /// Asks for all TTLs again, because a client may have granted an ID again between two polls.
+    async fn prepare(&mut self, session: &Session<'_>) -> Result<(), String> {
+        self.leases = KnownLeases::default();
+        self.snapshot_at = session.standby.calls.host().now();
+        session.catch_up().await?;
+        self.poll(session).await?;
+        let mut compared = self.compare(session).await;
+        for _ in 1..COMPARE_ATTEMPTS {
+            if compared.is_err() {
+                compared = self.compare(session).await;
+            }
+        }
+        compared?;
+        session.catch_up().await?;
+        // The drain must not wait for the next poll.
+        self.poll_at = session.standby.calls.host().now() + POLL_INTERVAL;
+        Ok(())
+    }
+
+    async fn drain(&mut self, session: &Session<'_>, point: pb::TakeoverPoint) -> Result<(), String> {
+        session.catch_up().await?;
+        session.follow_compaction().await?;
+        self.list_leases(session).await?;
+        if !session.has_users().await? {
+            return Err("the source's users have changed since the check".into());
+        }
+        session.commit(StandbyChange::Drain(point)).await
+    }
+
+    async fn list_leases(&mut self, session: &Session<'_>) -> Result<(), String> {
+        let listed: pb::LeaseLeasesResponse =
+            session.client.call("Lease/LeaseLeases", &pb::LeaseLeasesRequest {}).await?;
+        let listed = listed.leases.iter().map(|lease| LeaseId(lease.id)).collect();
+        self.leases.take_list(&session.standby.calls.view(), &listed);
+        self.update_leases(session, &listed).await
+    }
+
+    /// Fetches the unknown TTLs of the standby's leases and of `listed`, and commits the changes.
+    async fn update_leases(&mut self, session: &Session<'_>, listed: &BTreeSet<LeaseId>) -> Result<(), String> {
+        let calls = &session.standby.calls;
+        let unknown = Vec::from_iter(self.leases.unknown(&calls.view(), listed));
+        for ids in unknown.chunks(TTL_CALLS_MAX) {
+            let responses = try_join_all(ids.iter().map(|id| session.time_to_live(*id))).await?;
+            ids.iter().zip(&responses).for_each(|(id, response)| self.leases.take_ttl(*id, response));
+        }
+        loop {
+            let Some(changes) = self.leases.changes(&calls.view(), LEASES_PER_ENTRY_MAX) else { return Ok(()) };
+            session.commit(StandbyChange::Leases(changes)).await?;
+        }
+    }
+
+    /// Imports the users of a new snapshot if they have changed.
+    async fn follow_users(&mut self, session: &Session<'_>) -> Result<(), String> {
+        let standby = session.standby;
+        let host = standby.calls.host();
+        let began = host.now();
+        if session.has_users().await? {
+            return Ok(());
+        } else if began < self.snapshot_at {
+            return Err("the source's users have changed, and the next snapshot is not due yet".into());
+        }
+        let fetch = async {
+            let (client, _) = source::connect(&standby.endpoints, Some(session.source)).await?;
+            Snapshot::fetch(host, &standby.config, &client).await
+        };
+        let snapshot = fetch.await;
+        self.snapshot_at = host.now() + (host.now() - began) * SNAPSHOT_PAUSE_FACTOR;
+        let snapshot = snapshot?;
+        let users = host.spawn_blocking(move || users_of_backup(&|offset, len| snapshot.read(offset, len))).await;
+        let users = users.map_err(|error| format!("the source's snapshot: {error}"))?;
+        let revision = users.revision;
+        session.commit(StandbyChange::Users(users)).await?;
+        tracing::info!("auth-revision" = revision, "imported the source's users and roles");
+        Ok(())
+    }
+
+    /// Compares the hashes, and commits the result. A difference is not an error.
+    async fn compare(&mut self, session: &Session<'_>) -> Result<(), String> {
+        let standby = session.standby;
+        let interval = standby.settings.compare_interval;
+        let compared = session.compare_hashes().await;
+        let (counter, pause) = match compared {
+            Ok(true) => (&standby.metrics.equal, interval),
+            Ok(false) => (&standby.metrics.different, interval),
+            Err(_) => (&standby.metrics.failed, interval.min(COMPARE_RETRY)),
+        };
+        counter.inc();
+        self.compare_at = standby.calls.host().now() + pause;
+        self.compare_error = compared.err().map(|why| format!("cannot compare the hashes: {why}"));
+        self.compare_error.clone().map_or(Ok(()), Err)
+    }
+}
+
+impl Session<'_> {
+    async fn commit(&self, change: StandbyChange) -> Result<(), String> {
+        propose(&self.standby.calls, change).await.map(drop).map_err(own_error)
+    }
+
+    async fn time_to_live(&self, LeaseId(id): LeaseId) -> Result<pb::LeaseTimeToLiveResponse, String> {
+        Ok(self.client.call("Lease/LeaseTimeToLive", &pb::LeaseTimeToLiveRequest { id, keys: false }).await?)
+    }
+
+    async fn has_users(&self) -> Result<bool, String> {
+        let status = self.client.call("Auth/AuthStatus", &pb::AuthStatusRequest {}).await?;
+        Ok(has_users_of(&self.standby.calls.view(), &status))
+    }
+
+    /// No response has the compacted revision but that of a watcher which starts before it.
+    async fn follow_compaction(&self) -> Result<(), String> {
+        let revision = self.standby.calls.view().compacted().max(1);
+        let read = pb::RangeRequest { key: "\0".into(), revision, serializable: true, ..Default::default() };
+        match self.client.call::<pb::RangeResponse>("KV/Range", &read).await {
+            Err(error) if error.is(Status::Compacted) => {}
+            result => return Ok(result.map(drop)?),
+        }
+        let mut responses = self.watch(&Feed::after(revision - 1).1).await?;
+        while let Some(response) = responses.next().await? {
+            if response.compact_revision > 0 {
+                return self.compact(response.compact_revision).await;
+            } else if response.canceled {
+                return Err(format!("{}: a watch was canceled: {}", self.client.url, response.cancel_reason));
+            }
+        }
+        Err(format!("{}: a watch has ended", self.client.url))
+    }
+
+    async fn compact(&self, revision: Revision) -> Result<(), String> {
+        if revision <= self.standby.calls.view().compacted() {
+            return Ok(());
+        }
+        self.reach(revision).await?;
+        let request = Request::Compact(pb::CompactionRequest { revision, physical: false });
+        match self.standby.calls.call(Caller::Member, request).await {
+            Ok(_) | Err(Status::Compacted) => Ok(()),
+            Err(status) => Err(own_error(status)),
+        }
+    }
+
+    /// Returns whether the hashes are equal. It asks for the newest revision, because etcd answers for that of a
+    /// compaction from a cache, as of the compaction before it.
+    async fn compare_hashes(&self) -> Result<bool, String> {
+        let calls = &self.standby.calls;
+        // The member of this session may have become the leader.
+        let (client, _) = source::connect(&self.standby.endpoints, Some(self.source)).await?;
+        let hash: pb::HashKvResponse = client.call("Maintenance/HashKV", &pb::HashKvRequest { revision: 0 }).await?;
+        self.reach(hash.hashed_revision()).await?;
+        self.compact(hash.compact_revision).await?;
+        let view = calls.view();
+        let compared = calls.spawn_blocking(move || compare(&view, &hash), ()).await?;
+        let pb::HashComparison { revision, is_equal } = compared;
+        if is_equal {
+            tracing::info!(source = %client.url, revision, hash = hash.hash, "the standby has the source's hash");
+        } else {
+            tracing::error!(source = %client.url, revision, hash = hash.hash, "the standby's hash differs");
+        }
+        self.commit(StandbyChange::Compared(compared)).await?;
+        Ok(is_equal)
+    }
+}
