@@ -138,6 +138,7 @@ async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) 
             Box::pin(detcd::undelete::run(&Host::start(), &it)).await.map(|()| (String::new(), true))?
         }
         Command::Migrate(it) => (Box::pin(detcd::migrate::run(&Host::start(), &it)).await?, true),
+        Command::Takeover(it) => (Box::pin(detcd::takeover::run(&Host::start(), &it)).await?, true),
         Command::Reconcile(it) => (Box::pin(detcd::reconcile::run(&Host::start(), &it)).await?, true),
         Command::Help | Command::ArchiveNow(_) => {
             unreachable!("the simulator does not ask for these")

@@ -69,6 +69,12 @@ pub fn cases() -> Vec<Case> {
     [services::cases(), limits::cases(), http::cases(), flags::cases()].into_iter().flatten().collect()
 }
 
+/// Runs only the drill with this name, without a falsification.
+#[doc(hidden)]
+pub fn run_drill(name: &'static str, seed: u64) -> Verdict {
+    requires("", name, "").run(seed)
+}
+
 fn requires(rule: &'static str, checker: &'static str, description: &'static str) -> Case {
     let setup = Setup::default();
     Case {

@@ -11,7 +11,7 @@ use crate::clients::raw::{End, Received};
 use crate::falsify::{Falsification, alter};
 
 pub(super) fn cases() -> Vec<Case> {
-    methods().into_iter().chain(calls()).collect()
+    [methods(), calls(), standby()].into_iter().flatten().collect()
 }
 
 fn is_missing(path: &'static str) -> Falsification {
@@ -70,5 +70,20 @@ fn calls() -> Vec<Case> {
             .by(succeeds("/Authenticate", |end| end.is(Status::AuthFailed)), "a login of root is None"),
         requires("1.7 A waiter that disconnects loses its key", "locks", "The key of one abandoned call remains.")
             .by(alter("an-abandoned-lock", |_| true, |keys: &mut i64| *keys += 1), "keeps the keys of 1 clients"),
+    ]
+}
+
+fn standby() -> Vec<Case> {
+    let has_keys = |next: &Next| decoded::<pb::RangeResponse>(next).is_some_and(|it| !it.kvs.is_empty());
+    let loses_key = alter("KV/Range", has_keys, |next| {
+        let mut response: pb::RangeResponse = decoded(next).expect("it has matched");
+        response.kvs.remove(0);
+        *next = Ok(Received::Protobuf(response.encode_to_vec().into()));
+    });
+    vec![
+        forbids("1.8 Takeover", "takeover", "The promoted standby lacks an acknowledged put.")
+            .by(loses_key, "the revision of the acknowledged"),
+        forbids("1.8 Forced promotion", "lost_source", "A lost revision can be read.")
+            .by(succeeds("KV/Range", |end| *end == error(Status::Compacted)), "a read at the lost revision"),
     ]
 }

@@ -231,6 +231,11 @@ impl Environment for Process {
     fn run_program(&self, words: &[String]) -> io::Result<Vec<u8>> {
         match words {
             [program, file] if program == "cat" => self.read(file.as_ref()),
+            [program, names @ ..] if program == "kill" => {
+                let named = self.world.plan.nodes.machines().filter(|machine| names.contains(&machine.to_string()));
+                named.for_each(|machine| Process::kill(&self.world, machine, Death::Exit, "killed by a command"));
+                Ok(Vec::new())
+            }
             _ => Err(io::ErrorKind::NotFound.into()),
         }
     }

@@ -12,12 +12,13 @@ use detcd_sim::history::Nanos;
 use detcd_sim::plan::Plan;
 use detcd_sim::prng::Prng;
 use detcd_sim::{RunOptions, Scenario};
+use tokio::sync::oneshot;
 
 use super::world::World;
 use crate::event::Event;
 use crate::settings::{KeyKind, Settings};
 
-const SCENARIO: &str = "name = 'scratch'\nwhy = ''\nnodes = 4\nphases.faults_ms = 1\n\
+const SCENARIO: &str = "name = 'scratch'\nwhy = ''\nphases.faults_ms = 1\n\
     [server]\nshort_io_permille = 0\nsocket_buffer_bytes = 1048576\nmemory_budget_bytes = 8388608\n";
 
 /// What only a scratch world has.
@@ -36,12 +37,15 @@ pub(crate) struct Probes {
     pub binds: Vec<IpAddr>,
     /// How long the next step that applies entries takes, by its member's clock.
     pub next_apply_ns: Nanos,
+    /// Is notified of the next log line with this text.
+    pub awaited_line: Option<(&'static str, oneshot::Sender<()>)>,
 }
 
 impl Scratch {
     /// Creates a scratch world inside `outer`.
-    pub fn world(outer: &Arc<World>, seed: u64, has_tls: bool) -> Arc<World> {
-        let scenario = Scenario::parse("scratch.toml", SCENARIO).expect("a valid scenario");
+    pub fn world(outer: &Arc<World>, seed: u64, machines: usize, has_tls: bool) -> Arc<World> {
+        let scenario =
+            Scenario::parse("scratch.toml", &format!("nodes = {machines}\n{SCENARIO}")).expect("a valid scenario");
         let settings = Settings {
             has_tls,
             has_intermediate_ca: false,
@@ -65,7 +69,11 @@ impl Scratch {
     pub fn pass_on(&self, event: Event) {
         self.outer.emit(match event {
             Event::Logged(machine, line) => {
-                self.lock().log.push(line.clone());
+                let mut probes = self.lock();
+                if let Some((_, found)) = probes.awaited_line.take_if(|(text, _)| line.contains(*text)) {
+                    let _ = found.send(());
+                }
+                probes.log.push(line.clone());
                 Event::Logged(machine, format!("(scratch) {line}"))
             }
             Event::Started(machine, flags) => Event::Noted(format!("scratch {machine} starts: {}", flags.join(" "))),

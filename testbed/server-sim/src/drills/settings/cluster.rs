@@ -37,7 +37,7 @@ const WAIT_TIME_MAX: Nanos = 15 * SECOND;
 /// How long a whole drill may take. Its calls have no timeouts of their own.
 const DRILL_TIME_MAX: Nanos = 200 * SECOND;
 
-/// Four machines without data. Dropping this ends their processes.
+/// Machines without data, usually four. Dropping this ends their processes.
 pub(super) struct Members {
     pub world: Arc<World>,
     pub clients: Rc<Clients>,
@@ -64,16 +64,16 @@ pub(super) fn words(line: &str) -> Vec<String> {
 
 impl Members {
     pub fn new(drill: &Drill) -> Members {
-        Members::create(drill, false)
+        Members::create(drill, 4, false)
     }
 
     /// Gives each machine a certificate, and makes the clients use TLS.
     pub fn with_tls(drill: &Drill) -> Members {
-        Members::create(drill, true)
+        Members::create(drill, 4, true)
     }
 
-    fn create(drill: &Drill, has_tls: bool) -> Members {
-        let world = Scratch::world(&drill.world, nth(drill.draw, drill.world.now()), has_tls);
+    pub fn create(drill: &Drill, machines: usize, has_tls: bool) -> Members {
+        let world = Scratch::world(&drill.world, nth(drill.draw, drill.world.now()), machines, has_tls);
         let (_network, dropped) = oneshot::channel();
         let own = Arc::clone(&world);
         spawn(async move {

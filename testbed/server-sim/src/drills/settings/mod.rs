@@ -12,6 +12,7 @@ mod locks;
 mod maintenance;
 mod rescue;
 mod signing;
+mod standby;
 
 pub(super) use self::advice::DRILLS as ADVICE_DRILLS;
 use super::Body;
@@ -51,4 +52,6 @@ pub(super) const DRILLS: &[(&str, Body)] = drills![
     rescue::newest_directory,
     rescue::database_copy,
     failover::stranded_member,
+    standby::takeover,
+    standby::lost_source,
 ];
