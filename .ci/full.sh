@@ -418,6 +418,24 @@ section_recovery() {
     python3 -B tests/procedures/migration.py target/debug/detcd target/ci/etcd/{etcdctl,etcd-3.5,etcd}
 }
 
+# A standby follows each minor release of etcd under random requests and kills, and takes over under a kube-apiserver.
+section_standby() {
+    needs_etcd
+    needs_conda kubernetes-server=1.34.3
+    local source version
+    for version in 3.5 3.6; do
+        CGO_ENABLED=0 GOTOOLCHAIN=auto go -C tests/etcd/v$version build -trimpath \
+            -o "$PWD/target/ci/etcd/etcd-$version" go.etcd.io/etcd/server/v3
+    done
+    for source in "$PWD"/target/ci/etcd/etcd{-3.5,-3.6,}; do
+        DETCD_STANDBY_SOURCE=$source DETCD_STANDBY_ROUNDS=${STANDBY_ROUNDS:-30} integration standby_has_etcds_hashes
+    done
+    heading "standby: takeover"
+    cargo build --locked --release --bin detcd
+    python3 -B tests/procedures/takeover.py target/release/detcd target/debug/detcd-load \
+        target/ci/etcd/{etcd,etcdctl,etcdutl} target/ci/kubernetes-server/bin "${STANDBY_MEGABYTES:-50}"
+}
+
 # The steps that other tools take with etcd's files, and discovery through a real etcd.
 section_integrations() {
     needs_etcd

@@ -77,6 +77,13 @@ class Fixture(contextlib.ExitStack):
     def cluster(self, count, *flags, tls=None):
         return self.enter_context(Cluster(self.detcd, self.folder, count, flags, tls, self.ports[: 2 * count]))
 
+    def standby_of(self, source, *more):
+        flags = ["--standby-of", source.urls[0], "--standby-compare-interval=500ms", *more]
+        standby = self.enter_context(Cluster(self.detcd, self.folder / "standby", 1, flags, None, self.ports[-2:]))
+        standby.start()
+        wait_for("equal hashes", lambda: standby.metric(standby.urls[0], "detcd_standby_equal_revision"))
+        return standby
+
     def archiving(self, count, *flags, url=None, tls=None):
         return self.cluster(count, "--archive-url", url or self.archive, "--archive-max-lag=500ms", *flags, tls=tls)
 
@@ -172,6 +179,35 @@ def bucket_denies_gets(it):
     return observe(cluster, 'state="unverified"', is_set)
 
 
+def source_is_down(it):
+    source = it.cluster(1).start()
+    standby = it.standby_of(source)
+    source.stop()
+    observe(standby, "standby_failing", is_set)
+    return observe(standby, "standby_lag_seconds", rate)
+
+
+def source_compacts_beyond_its_standby(it):
+    source = it.cluster(1).start()
+    standby = it.standby_of(source)
+    standby.stop()
+    for key in "abc":
+        put(source, key)
+    source.call("kv/compaction", {"revision": 4})
+    return observe(standby.start(), 'state="stopped"', is_set)
+
+
+def source_has_another_history(it):
+    source = it.cluster(1).start()
+    put(source, "former")
+    standby = it.standby_of(source)
+    standby.stop()
+    source.stop()
+    shutil.rmtree(it.folder / "m0.detcd")
+    put(source.start(), "other")
+    return observe(standby.start(), "standby_differs", is_set)
+
+
 def memory_limit_is_low(it):
     return observe(it.cluster(1, "--memory-limit-bytes=100000").start(), "NOMEMORY", is_set)
 
@@ -228,11 +264,16 @@ def certificate_has_six_days_left(it):
 
 def healthy(it):
     flags = [*it.key(), "--archive-retention=2s", "--corrupt-check-time=500ms"]
-    cluster = it.archiving(3, *flags, tls=certificate(it.folder / "tls", days=8)).start()
+    tls = certificate(it.folder / "tls", days=8)
+    cluster = it.archiving(3, *flags, tls=tls).start()
+    standby = it.standby_of(
+        cluster, *(f"--standby-{name}={file}" for name, file in zip(("cacert", "cert", "key"), tls))
+    )
     oldest = min(wait_for("a base", lambda: list(it.archive.glob("*/bases/*-0"))))
     with writer(cluster):
         wait_for("a deletion", lambda: not oldest.exists())
         series = observe(cluster, 'check="hash",result="complete"', rate)
+        series |= observe(standby, 'state="following"', is_set)
     # A missing metric would keep its alert silent, too. An alarm has no series before it is raised.
     missing = METRICS - {name.partition("{")[0] for name in series} - {"etcd_debugging_server_alarms"}
     assert not missing, f"the members do not export {missing}"
@@ -246,6 +287,10 @@ CASES = {
     "detcdArchiveGap": outage_overflows_the_buffer,
     "detcdArchiveRetentionFailing": bucket_denies_deletions,
     "detcdArchiveUnverified": bucket_denies_gets,
+    "detcdStandbyBehind": source_is_down,
+    "detcdStandbyStopped": source_compacts_beyond_its_standby,
+    "detcdStandbyDiffers": source_has_another_history,
+    "detcdStandbyFailing": source_is_down,
     "detcdNoMemory": memory_limit_is_low,
     "detcdDiskFull": disk_is_full,
     "detcdTwoHistories": emptied_member_founds_a_second_cluster,
@@ -285,7 +330,7 @@ def main(detcd, promtool, cases, folder):
     os.environ.update(AWS_ENDPOINT_URL=f"http://127.0.0.1:{front.port}")
     os.environ.update(AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test")
     # The ports are chosen together, so that no two cases get the same.
-    ports = free_ports(6 * len(cases))
+    ports = free_ports(8 * len(cases))
     with concurrent.futures.ThreadPoolExecutor(len(CASES)) as pool:
         fixtures = {case: Fixture(detcd, folder / case, ports[at :: len(cases)]) for at, case in enumerate(cases)}
         running = {pool.submit(check, promtool, it, case): case for case, it in fixtures.items()}

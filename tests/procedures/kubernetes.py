@@ -68,7 +68,7 @@ class Kubernetes:
         wait_for("the pods", lambda: len(self.call(KINDS[4])["items"]) == 3)
 
 
-def api_server(programs, folder, cluster):
+def api_server(programs, folder, cluster, more_flags=None):
     """Starts a kube-apiserver, and returns its client."""
     (port,), (ca, cert, key) = free_ports(1), certificate(folder / "tls")
     url = f"https://127.0.0.1:{port}"
@@ -87,6 +87,7 @@ def api_server(programs, folder, cluster):
         "service-account-key-file": folder / "accounts.key",
         "service-account-signing-key-file": folder / "accounts.key",
         "service-cluster-ip-range": "10.96.0.0/16",
+        **(more_flags or {}),
     }
     command = [programs / "kube-apiserver", *(f"--{name}={value}" for name, value in flags.items())]
     cluster.enter_context(Process(folder / "apiserver.log", *command)).start()

@@ -18,6 +18,7 @@ mod server;
 mod step;
 mod stream;
 mod world;
+mod writer;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -30,6 +31,7 @@ pub use self::prng::Prng;
 use self::server::Server;
 pub use self::server::ServerError;
 pub use self::step::{Answer, Refusal, Reply, Step};
+pub use self::writer::Writer;
 
 /// The maximum cluster size. Each member needs a watch stream of its own.
 pub const MEMBERS_MAX: usize = world::STREAMS;

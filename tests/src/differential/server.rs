@@ -52,7 +52,7 @@ pub(super) struct Server {
 
 /// The clients of one member.
 #[derive(Debug)]
-struct Member {
+pub(super) struct Member {
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
     maintenance: MaintenanceClient<Channel>,
@@ -72,15 +72,7 @@ impl Server {
         let cluster = Cluster::start(&ClusterOptions { program, members, flags })?;
         let mut members = Vec::new();
         for url in cluster.endpoints() {
-            let failed = |source| ServerError::Connect { url: url.clone(), source };
-            let channel = Endpoint::from_shared(url.clone()).map_err(failed)?.connect().await.map_err(failed)?;
-            members.push(Member {
-                kv: KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX),
-                lease: LeaseClient::new(channel.clone()),
-                maintenance: MaintenanceClient::new(channel.clone()),
-                watch: WatchClient::new(channel).max_decoding_message_size(usize::MAX),
-                keep_alive: None,
-            });
+            members.push(Member::connect(url).await?);
         }
         Ok(Server { _cluster: cluster, members, drawn: 0 })
     }
@@ -110,7 +102,19 @@ impl Server {
 }
 
 impl Member {
-    async fn send(&mut self, request: Request) -> Answer {
+    pub async fn connect(url: String) -> Result<Member, ServerError> {
+        let failed = |source| ServerError::Connect { url: url.clone(), source };
+        let channel = Endpoint::from_shared(url.clone()).map_err(failed)?.connect().await.map_err(failed)?;
+        Ok(Member {
+            kv: KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX),
+            lease: LeaseClient::new(channel.clone()),
+            maintenance: MaintenanceClient::new(channel.clone()),
+            watch: WatchClient::new(channel).max_decoding_message_size(usize::MAX),
+            keep_alive: None,
+        })
+    }
+
+    pub async fn send(&mut self, request: Request) -> Answer {
         let (kv, lease, maintenance) = (&mut self.kv, &mut self.lease, &mut self.maintenance);
         let response = match request {
             Request::Range(request) => Response::Range(kv.range(request).await?.into_inner()),

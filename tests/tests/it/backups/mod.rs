@@ -10,6 +10,7 @@ mod migrate;
 mod point_in_time;
 mod released;
 mod round_trip;
+mod standby;
 mod stopped_etcd;
 mod terms;
 mod users;
