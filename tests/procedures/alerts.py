@@ -183,8 +183,15 @@ def source_is_down(it):
     source = it.cluster(1).start()
     standby = it.standby_of(source)
     source.stop()
-    observe(standby, "standby_failing", is_set)
     return observe(standby, "standby_lag_seconds", rate)
+
+
+def leader_lacks_the_flag(it):
+    standby = it.standby_of(it.cluster(1).start())
+    standby.stop()
+    (member,) = standby.members
+    member.command = member.command[: member.command.index("--standby-of")]
+    return observe(standby.start(), "standby_failing", is_set)
 
 
 def source_compacts_beyond_its_standby(it):
@@ -290,7 +297,7 @@ CASES = {
     "detcdStandbyBehind": source_is_down,
     "detcdStandbyStopped": source_compacts_beyond_its_standby,
     "detcdStandbyDiffers": source_has_another_history,
-    "detcdStandbyFailing": source_is_down,
+    "detcdStandbyFailing": leader_lacks_the_flag,
     "detcdNoMemory": memory_limit_is_low,
     "detcdDiskFull": disk_is_full,
     "detcdTwoHistories": emptied_member_founds_a_second_cluster,

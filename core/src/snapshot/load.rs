@@ -64,7 +64,7 @@ pub fn read_header(bytes: &[u8]) -> Result<SnapshotHeader, SnapshotError> {
 /// Returns the cluster that a snapshot's cluster is a standby of, given the start of the snapshot.
 pub(crate) fn read_standby_source(bytes: &[u8]) -> Option<ClusterId> {
     let (_, store) = decode_header(split_chunk(bytes, 0, 0).ok()??.payload)?;
-    Some(ClusterId(store.standby?.source))
+    Some(ClusterId(store.standby()?.source))
 }
 
 /// Loads a snapshot incrementally from slices of any size. It validates every length, checksum, sort order and count.

@@ -9,6 +9,7 @@ pub mod takeover;
 pub use self::feed::Feed;
 pub use self::leases::KnownLeases;
 pub use self::proof::compare;
+use crate::config::STANDBY_SINCE;
 use crate::proto::etcdserverpb as pb;
 use crate::state_machine::StoreView;
 
@@ -27,12 +28,28 @@ pub fn check_version(version: &str) -> Result<(), String> {
     Err(format!("it has etcd {version}, whose watches can drop deletions; upgrade it to 3.5.18 or later"))
 }
 
+/// Returns whether all members of a new standby have agreed on a cluster version that has its entries.
+pub fn can_follow(view: &StoreView) -> bool {
+    view.version() >= STANDBY_SINCE
+}
+
 /// Returns whether the standby has the users of a source with this status. A restore raises an auth revision of 1 to 2
 /// if there are users.
 pub fn has_users_of(view: &StoreView, source: &pb::AuthStatusResponse) -> bool {
     let own = view.auth().revision();
     view.auth().is_enabled() == source.enabled
         && (own == source.auth_revision || source.auth_revision < own && own <= 2)
+}
+
+/// Checks that the source's users are not older than those which the standby had before it asked, as after a restore.
+///
+/// # Errors
+/// Returns why the standby cannot follow.
+pub fn check_auth_revision(before: u64, source: &pb::AuthStatusResponse) -> Result<(), String> {
+    if source.auth_revision < before && before > 2 {
+        return Err(format!("the source went back from auth revision {before} to {}", source.auth_revision));
+    }
+    Ok(())
 }
 
 /// Describes a standby in one line.

@@ -4,8 +4,8 @@
 //!
 //! - Each run of the command commits a new takeover number on the standby, and then raises a fence with that number.
 //! - The standby is promoted only under its current number, and only if it was drained behind that number's fence.
-//! - A fence is lifted only if its number can no longer promote: the standby has committed a higher one, or the run that
-//!   owns the number has not asked for the drain.
+//! - A fence is lifted only if its number can no longer promote: the standby has committed a higher one, or the run
+//!   that owns the number has not asked for the drain.
 
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ pub enum Start {
     Force,
 }
 
-/// Decides where a run begins. A source that serves is fenced and drained again, because its fence may have been lifted.
+/// Decides where a run begins. A source that serves is fenced and drained again, in case its fence was lifted.
 ///
 /// # Errors
 /// Returns one line for the operator.

@@ -91,3 +91,11 @@ fn each_condition_keeps_a_takeover_from_beginning() {
         assert_eq!(unmet.unmet().len(), 1, "{unmet:?}");
     }
 }
+
+#[test]
+fn a_source_whose_users_go_back_cannot_be_followed() {
+    let check = |before, auth_revision| {
+        super::check_auth_revision(before, &pb::AuthStatusResponse { auth_revision, ..Default::default() }).is_ok()
+    };
+    assert_eq!([check(2, 1), check(5, 5), check(5, 6), check(5, 4)], [true, true, true, false]);
+}

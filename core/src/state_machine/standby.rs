@@ -33,11 +33,21 @@ impl StoreView {
     /// Returns the state of a standby, or `None` for any other cluster.
     #[doc(hidden)]
     pub fn standby(&self) -> Option<&pb::StandbyState> {
-        self.store.standby.as_deref()
+        self.store.standby()
+    }
+
+    /// Returns whether the cluster is a standby that is drained, or was one and has been promoted.
+    #[doc(hidden)]
+    pub fn takes_over(&self) -> bool {
+        self.store.standby.as_ref().is_some_and(|state| state.is_drained || state.is_promoted)
     }
 }
 
 impl Store {
+    pub(crate) fn standby(&self) -> Option<&pb::StandbyState> {
+        self.standby.as_deref().filter(|state| !state.is_promoted)
+    }
+
     /// Makes a restored state that of a standby. Leases lose their checkpoints, because it sees no keepalives.
     pub(crate) fn begin_standby(&mut self, state: pb::StandbyState) {
         for id in self.leases.ids().collect::<Vec<_>>() {
@@ -48,7 +58,7 @@ impl Store {
 
     /// Rejects a change of keys, leases or users on a standby. A member's own compaction repeats one of the source.
     pub(super) fn check_standby(&self, entry: &pb::InternalRaftRequest) -> Result<(), Status> {
-        if self.standby.is_none() {
+        if self.standby().is_none() {
             return Ok(());
         }
         let caller = entry.header.as_ref().map(|header| Caller::of(&header.username, header.auth_revision));
@@ -63,7 +73,7 @@ impl Store {
 
     /// Applies a change of a standby. One that fails has no effect.
     pub(super) fn change_standby(&mut self, request: &pb::StandbyRequest) -> Result<Response, Status> {
-        let mut state = pb::StandbyState::clone(self.standby.as_ref().ok_or(Status::NotStandby)?);
+        let mut state = self.standby().ok_or(Status::NotStandby)?.clone();
         let change = request.change.as_ref().ok_or(Status::UnknownMethod)?;
         let here = pb::TakeoverPoint { takeover: state.takeover, revision: self.mvcc.revision() };
         let follows = state.stop_reason.is_empty();
@@ -102,8 +112,8 @@ impl Store {
             _ => return Err(Status::StandbyOutdated),
         }
         let takeover = state.takeover;
-        let is_promoted = matches!(change, StandbyChange::Promote(_) | StandbyChange::Force(_));
-        self.standby = (!is_promoted).then(|| Arc::new(state));
+        state.is_promoted = matches!(change, StandbyChange::Promote(_) | StandbyChange::Force(_));
+        self.standby = Some(Arc::new(state));
         Ok(Response::Standby(pb::StandbyResponse { header: header(self.mvcc.revision()), takeover }))
     }
 

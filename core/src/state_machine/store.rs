@@ -52,7 +52,7 @@ pub(crate) struct Store {
     pub(crate) alarms: Alarms,
     pub(crate) members: Members,
     pub(crate) auth: Arc<Auth>,
-    /// Set from the seed of a standby until its promotion.
+    /// Set from the seed of a standby on.
     pub(crate) standby: Option<Arc<pb::StandbyState>>,
 }
 
@@ -186,7 +186,7 @@ impl Store {
 
     /// Applies a put that is not part of a transaction.
     fn put_alone(&mut self, put: &Put<'_>, asker: Asker) -> Result<Response, Status> {
-        if self.standby.is_some() {
+        if self.standby().is_some() {
             return Err(Status::Standby);
         }
         self.alarms.admit_put(put)?;

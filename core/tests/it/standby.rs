@@ -203,7 +203,7 @@ fn only_the_current_takeover_promotes_and_only_if_nothing_has_followed_its_drain
     assert!(!pair.standby.answers.contains_key(&held));
     pair.change(StandbyChange::NextTakeover(())).unwrap();
     pair.standby.run_ms(500);
-    assert_eq!(pair.standby.answers[&held], Err(Status::Standby));
+    assert_eq!(pair.standby.answers[&held], Err(Status::NotForwarded));
     assert_eq!(pair.change(StandbyChange::Drain(first)), Err(Status::StandbyOutdated));
     let second = pair.point();
     pair.change(StandbyChange::Drain(second)).unwrap();
@@ -227,6 +227,7 @@ fn a_promotion_serves_the_held_calls_and_gives_each_lease_its_full_ttl() {
     assert!(held.iter().all(|call| pair.standby.answers[call].is_ok()) && pair.view().lease_count() == 1);
     pair.standby.run_ms(2_000);
     assert_eq!(pair.view().lease_count(), 0);
+    assert!(pair.view().takes_over() && !pair.source.node(0).view().takes_over());
     assert_eq!(pair.change(StandbyChange::NextTakeover(())), Err(Status::NotStandby));
 }
 

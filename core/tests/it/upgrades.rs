@@ -202,7 +202,8 @@ fn a_late_member_that_is_too_old_learns_it_from_its_peers_and_halts() {
     let mut cluster = started(CLUSTER_VERSION, true);
     restart(&mut cluster, 2, 4, false);
     let reason = cluster.halted[2].as_ref().map(HaltReason::to_string).unwrap_or_default();
-    assert!(reason.contains("the cluster version is 6, and this binary supports up to 4"), "{reason}");
+    let expected = format!("the cluster version is {CLUSTER_VERSION}, and this binary supports up to 4");
+    assert!(reason.contains(&expected), "{reason}");
     assert!((0..2).any(|at| cluster.marked(at, Mark::OlderMember)));
     restart(&mut cluster, 2, CLUSTER_VERSION, false);
     assert_eq!(versions(&cluster), [CLUSTER_VERSION; 3]);

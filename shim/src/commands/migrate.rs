@@ -1,7 +1,7 @@
 //! `detcd migrate`: stops the writes of a running etcd at one log index, and saves a backup with all earlier ones.
 //!
-//! The [fence](super::fence) is the only state, so a killed run can be repeated or undone from anywhere. Everything that
-//! the fence does not stop is compared again after the fetch.
+//! The [fence](super::fence) is the only state, so a killed run can be repeated or undone from anywhere. Everything
+//! that the fence does not stop is compared again after the fetch.
 
 use std::path::Path;
 
@@ -103,7 +103,12 @@ async fn begin(endpoints: &Endpoints, file: &Path) -> Result<String, String> {
     if !unreached.is_empty() {
         warnings.push(format!("{} did not answer; make sure that they are stopped, too", names(&unreached)));
     }
-    Ok(warnings.iter().fold(next_steps(&standing, file), |text, warning| format!("{text}warning: {warning}\n")))
+    let mut steps = next_steps(&standing, file);
+    if voters[0].status().await.is_ok_and(|status| status.detcd.is_some()) {
+        steps += "\nThe old cluster is detcd. To return to etcd, use `etcdutl snapshot restore` in step 2, with the \
+                  same flags but the names, directories and peer URLs of etcd's members, and start etcd in step 3.\n";
+    }
+    Ok(warnings.iter().fold(steps, |text, warning| format!("{text}warning: {warning}\n")))
 }
 
 fn cannot_write(file: &Path) -> impl Fn(std::io::Error) -> String {

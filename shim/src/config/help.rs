@@ -165,7 +165,7 @@ pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
         name: "migrate",
         arguments: "--save FILE | --undo [DIR...] [flags]",
         about: "
-    Stop the writes of a running etcd, save a backup with all of them, and print the next steps. Or undo that.",
+    Stop the writes of etcd or detcd, save a backup with all of them, and print the next steps. Or undo that.",
         flags: "
   --save ''
     Stop the writes, and write the backup to this file.

@@ -171,7 +171,7 @@ impl Published {
     }
 
     pub(crate) fn publish_view(&self, view: StoreView) {
-        let takes_over = view.applied().0 > 0 && view.standby().is_none_or(|standby| standby.is_drained);
+        let takes_over = view.takes_over();
         if *self.takes_over.borrow() != takes_over {
             self.takes_over.send_replace(takes_over);
         }

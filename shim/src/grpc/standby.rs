@@ -124,7 +124,8 @@ impl Services {
 
     /// Adds the lag to the status of a standby's leader.
     pub(super) fn add_lag(&self, status: &mut pb::StatusResponse) {
-        let Some(following) = self.standby.get().and_then(|standby| standby.following()) else { return };
+        let own = self.standby.get().map_or_else(|| self.calls.published().following(), |it| it.following());
+        let Some(following) = own else { return };
         if self.calls.view().standby().is_some() {
             let error = following.error.map_or(String::new(), |error| format!("; {error}"));
             status.errors.push(format!("standby lag: {:.3} s{error}", following.lag_s));

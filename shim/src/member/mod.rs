@@ -126,12 +126,8 @@ impl Member {
         let Handles { inbox, published, .. } = node.clone();
         let metrics = Metrics::new(&config);
         let outboxes = Outboxes::new(metrics.peers.clone());
-        let links = Links::new(dialer.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes.clone(), &config);
-        let timeout = node_config.request_timeout();
-        let mut calls = Calls::new(host.clone(), inbox, Arc::clone(&published), timeout, node_config.calls_waiting_max);
-        calls.requires_auth = config.accounts.is_some();
-        calls.disconnects_when_stranded = config.disconnects_when_stranded;
-        let calls = Arc::new(calls.with_budgets(budgets));
+        let links = Links::new(dialer.clone(), Arc::clone(&published), inbox, outboxes.clone(), &config);
+        let calls = Arc::new(new_calls(&config, &host, &node, &node_config).with_budgets(budgets));
         let start = Start::new(config.clone(), dialer.clone(), links.starting())?;
         let mut tasks = start_peer_tasks(&config, &calls, links, peer_ports, &metrics);
         tasks.push(host.spawn(probe_other_cluster(dialer.clone(), Arc::clone(&published))));
@@ -375,6 +371,15 @@ fn client_service(
     }
 }
 
+fn new_calls(config: &Config, host: &Host, node: &Handles, node_config: &NodeConfig) -> Calls {
+    let Handles { inbox, published, .. } = node.clone();
+    let timeout = node_config.request_timeout();
+    let mut calls = Calls::new(host.clone(), inbox, published, timeout, node_config.calls_waiting_max);
+    calls.requires_auth = config.accounts.is_some();
+    calls.disconnects_when_stranded = config.disconnects_when_stranded;
+    calls
+}
+
 /// With `--standby-of`, adds the task that follows the source. Returns its handle if it has addresses to take over.
 fn start_standby(
     config: &Config,
@@ -383,8 +388,14 @@ fn start_standby(
     metrics: &Metrics,
     tasks: &mut Vec<Task>,
 ) -> Result<Option<Arc<Standby>>, StartError> {
-    let Some(settings) = &config.standby else { return Ok(None) };
-    let (standby, task) = Standby::new(calls, config, settings, metrics.standby()).map_err(StartError::Standby)?;
+    let register = metrics.standby();
+    let Some(settings) = &config.standby else {
+        let own = Arc::clone(calls);
+        let task = async move { crate::standby::report::without_source(&own, register).await };
+        tasks.push(calls.host().spawn(after_loading(calls.published().status(), task)));
+        return Ok(None);
+    };
+    let (standby, task) = Standby::new(calls, config, settings, register()).map_err(StartError::Standby)?;
     services.serve_standby(Arc::clone(&standby));
     tasks.push(calls.host().spawn(after_loading(calls.published().status(), task)));
     Ok((!settings.takeover_urls.is_empty()).then_some(standby))

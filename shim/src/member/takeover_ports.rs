@@ -19,7 +19,7 @@ use crate::standby::Standby;
 
 const BIND_INTERVAL: Duration = Duration::from_millis(2);
 /// A bind that has failed for this long is logged, and tried less often.
-const BIND_PATIENCE: Duration = Duration::from_secs(10);
+const BIND_WARNING_DELAY: Duration = Duration::from_secs(10);
 const LATE_BIND_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Opens and closes the ports until the member stops. `serve` accepts connections until its receiver becomes true.
@@ -67,7 +67,7 @@ async fn bind(calls: &Calls, standby: &Standby, tls: &Arc<Tls>) -> Vec<Port> {
             Ok(ports) => return ports,
             Err(failure) => failure,
         };
-        let is_late = host.now() - began >= BIND_PATIENCE;
+        let is_late = host.now() - began >= BIND_WARNING_DELAY;
         if is_late && let Some(error) = warning.due(Some(error.to_string()), host.now()) {
             tracing::warn!(%url, error, "cannot listen on --takeover-listen-urls yet");
         }

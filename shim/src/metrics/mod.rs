@@ -247,9 +247,10 @@ impl Metrics {
         ArchiveMetrics::new(&self.registry)
     }
 
-    /// Registers the metrics of a standby.
-    pub fn standby(&self) -> StandbyMetrics {
-        StandbyMetrics::new(&self.registry)
+    /// Returns the function that registers the metrics of a standby.
+    pub fn standby(&self) -> impl FnOnce() -> StandbyMetrics + Send + use<> {
+        let registry = self.registry.clone();
+        move || StandbyMetrics::new(&registry)
     }
 
     /// Registers the metrics of tracing.

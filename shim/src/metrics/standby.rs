@@ -1,4 +1,4 @@
-//! The metrics of a standby. Only a member with `--standby-of` has them.
+//! The metrics of a standby. Only its members, and those with `--standby-of`, have them.
 
 use detcd_core::proto::etcdserverpb::StandbyState;
 use prometheus::{Gauge, IntCounter, IntGauge, Registry};

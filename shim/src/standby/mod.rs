@@ -1,8 +1,9 @@
-//! `--standby-of`: the task with which a standby's leader follows the source. [`detcd_core::standby`] has the decisions.
+//! `--standby-of`: the task of a standby's leader that follows the source. [`detcd_core::standby`] has the decisions.
 //!
 //! A session is one connection to the source. It ends at any error of its watch, and the next one continues from the
 //! store's revision, which is the only position.
 
+pub(crate) mod report;
 mod revisions;
 mod snapshot;
 pub(crate) mod source;
@@ -26,14 +27,14 @@ use crate::config::standby::StandbyConfig;
 use crate::driver::calls::Calls;
 use crate::driver::health;
 use crate::driver::member_status::Following;
-use crate::logging::Repeated;
 use crate::metrics::StandbyMetrics;
 use crate::os::host::Host;
 
-const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a session doubles between these, until one has caught up.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+const VERSION_INTERVAL: Duration = Duration::from_millis(20);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A member's part in following the source.
 pub(crate) struct Standby {
@@ -146,7 +147,7 @@ impl Standby {
             Snapshot::remove_leftover(&own.config.data_dir);
             tokio::select! {
                 biased;
-                () = own.report_until_promoted() => {}
+                () = own.report() => {}
                 () = own.follow_while_leading(queue) => {}
             }
         };
@@ -184,33 +185,16 @@ impl Standby {
         }
     }
 
-    /// Keeps the metrics, the status and the log up to date.
-    async fn report_until_promoted(&self) {
-        let mut warning = Repeated::default();
-        loop {
-            let view = self.calls.view();
-            let state = view.standby().cloned();
-            let has_state = view.applied().0 > 0;
-            drop(view);
-            let following = state.as_ref().and(self.following());
-            if has_state {
-                self.metrics.set(state.as_ref(), following.as_ref());
-            }
-            let error = following.as_ref().and_then(|it| it.error.clone());
-            *self.calls.published().following.lock().unwrap_or_else(PoisonError::into_inner) = following;
-            let error = match state {
-                None if has_state => return tracing::info!("this cluster is not a standby; ignoring --standby-of"),
-                Some(state) if state.differs || !state.stop_reason.is_empty() => {
-                    Some(detcd_core::standby::describe(&state))
-                }
-                // The source is being stopped.
-                Some(state) if state.is_drained => None,
-                _ => error,
-            };
-            if let Some(error) = warning.due(error, self.calls.host().now()) {
-                tracing::warn!(error, "the standby does not match its source");
-            }
-            self.calls.host().sleep(REPORT_INTERVAL).await;
+    /// Reports for as long as the cluster is a standby.
+    async fn report(&self) {
+        report::until_promoted(&self.calls, &self.metrics, || self.following()).await;
+        if self.calls.view().takes_over() {
+            tracing::info!("this cluster has been promoted; ignoring --standby-of");
+        } else {
+            tracing::error!(
+                "this cluster has data, but was not seeded as a standby, or was restored; \
+                 ignoring --standby-of and --takeover-listen-urls"
+            );
         }
     }
 
@@ -278,9 +262,21 @@ impl Standby {
         if !state.stop_reason.is_empty() {
             return Err(state.stop_reason);
         }
+        self.wait_for_cluster_version().await?;
         let source = ClusterId(state.source);
         let (client, _) = source::connect(&self.endpoints, Some(source)).await?;
         Ok(Session { standby: self, source, client, applied: watch::Sender::new(self.calls.view().revision()) })
+    }
+
+    /// The node would hold the first revisions until then, and let later ones overtake them.
+    async fn wait_for_cluster_version(&self) -> Result<(), String> {
+        let host = self.calls.host();
+        let agreed = async {
+            while !detcd_core::standby::can_follow(&self.calls.view()) {
+                host.sleep(VERSION_INTERVAL).await;
+            }
+        };
+        host.within(VERSION_TIMEOUT, agreed).await.ok_or("not all members of the standby have started yet".into())
     }
 }
 

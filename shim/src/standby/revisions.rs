@@ -109,8 +109,8 @@ impl Session<'_> {
         }
     }
 
-    /// Waits until the standby has each revision that the source had at the call. The member that this session calls has
-    /// then applied all earlier entries, too.
+    /// Waits until the standby has each revision that the source had at the call. The member that this session calls
+    /// has then applied all earlier entries, too.
     pub(super) async fn catch_up(&self) -> Result<(), Interruption> {
         let host = self.standby.calls.host();
         let began = host.now();

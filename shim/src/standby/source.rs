@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::standby::check_version;
 use detcd_core::types::ClusterId;
@@ -48,7 +49,14 @@ async fn try_member(
 ) -> Result<(Client, pb::StatusResponse), String> {
     let attempt = async {
         let client = endpoints.connect(url).await?;
-        let status = client.status().await?;
+        let status = client.status().await.map_err(|error| {
+            let lacks_root = error.is(Status::PermissionDenied) || error.is(Status::UserEmpty);
+            if lacks_root {
+                format!("{}; a user with the root role is needed", String::from(error))
+            } else {
+                error.into()
+            }
+        })?;
         let found = ClusterId(status.header.unwrap_or_default().cluster_id);
         if let Some(wanted) = cluster.filter(|wanted| *wanted != found) {
             return Err(format!("{url} belongs to cluster {found}, and the source is {wanted}"));

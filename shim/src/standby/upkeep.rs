@@ -9,7 +9,7 @@ use detcd_core::Instant;
 use detcd_core::api::{Caller, Request, Status};
 use detcd_core::backup::users_of_backup;
 use detcd_core::proto::etcdserverpb::{self as pb, StandbyChange};
-use detcd_core::standby::{Feed, KnownLeases, compare, has_users_of};
+use detcd_core::standby::{Feed, KnownLeases, check_auth_revision, compare, has_users_of};
 use detcd_core::types::{LeaseId, Revision};
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
@@ -26,6 +26,7 @@ const COMPARE_RETRY: Duration = Duration::from_secs(30);
 const COMPARE_ATTEMPTS: usize = 3;
 /// The pause after a snapshot for the users is this many times as long as its fetch.
 const SNAPSHOT_PAUSE_FACTOR: u32 = 10;
+const SNAPSHOT_RETRY: Duration = Duration::from_secs(60);
 const TTL_CALLS_MAX: usize = 64;
 const LEASES_PER_ENTRY_MAX: usize = 1000;
 
@@ -151,6 +152,8 @@ impl Upkeep {
         } else if began < self.snapshot_at {
             return Err("the source's users have changed, and the next snapshot is not due yet".into());
         }
+        // The session may end before the fetch does.
+        self.snapshot_at = began + SNAPSHOT_RETRY;
         let fetch = async {
             let (client, _) = source::connect(&standby.endpoints, Some(session.source)).await?;
             Snapshot::fetch(host, &standby.config, &client).await
@@ -193,7 +196,12 @@ impl Session<'_> {
     }
 
     async fn has_users(&self) -> Result<bool, String> {
+        let before = self.standby.calls.view().auth().revision();
         let status = self.client.call("Auth/AuthStatus", &pb::AuthStatusRequest {}).await?;
+        if let Err(why) = check_auth_revision(before, &status) {
+            self.commit(StandbyChange::Stop(why.clone())).await?;
+            return Err(why);
+        }
         Ok(has_users_of(&self.standby.calls.view(), &status))
     }
 

@@ -119,8 +119,9 @@ mod tests {
     fn the_etcd_that_is_built_is_the_one_that_detcd_says_to_be() {
         let module = include_str!("../../../tests/etcd/go.mod");
         for program in ["server", "etcdctl", "etcdutl"] {
-            let pinned = format!("go.etcd.io/etcd/{program}/v3 v{VERSION} ");
-            assert!(module.contains(&pinned), "tests/etcd/go.mod does not require {pinned}");
+            let pinned = format!("go.etcd.io/etcd/{program}/v3 v{VERSION}");
+            let is_pinned = module.lines().any(|line| line.trim().trim_end_matches(" // indirect") == pinned);
+            assert!(is_pinned, "tests/etcd/go.mod does not require {pinned}");
         }
     }
 

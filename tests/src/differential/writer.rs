@@ -22,7 +22,7 @@ impl Writer {
         Writer { generator: Generator::new(seed), world: World::new() }
     }
 
-    /// Sends the next `count` requests to the member at `url`. It calls `before_compaction` with the cluster's revision.
+    /// Sends the next `count` requests to the member at `url`. `before_compaction` gets the cluster's revision.
     ///
     /// # Errors
     /// Fails if the member cannot be reached. Errors of single requests are part of the load.

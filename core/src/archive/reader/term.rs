@@ -1,5 +1,5 @@
-//! Reads facts of a history from single objects: its highest term, above which a restored cluster starts, and the source
-//! of a standby.
+//! Reads facts of a history from single objects: its highest term, above which a restored cluster starts, and the
+//! source of a standby.
 
 use super::Archive;
 use crate::snapshot::{read_header, read_standby_source};

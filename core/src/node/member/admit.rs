@@ -83,7 +83,7 @@ impl Member {
         if matches!(waited_for, None | Some(Reason::Readiness | Reason::ReadIndex | Reason::Promotion)) {
             self.check_readiness(request)?;
             self.check_learner(call, request)?;
-            self.check_standby(call, request)?;
+            self.check_standby(call, request, waited_for)?;
             self.authorize(call, request, waited_for == Some(Reason::ReadIndex), out)?;
             self.check_member_change(request).map_err(Blocked::Fail)?;
             self.check_disk_space(request)?;
@@ -127,7 +127,7 @@ impl Member {
     }
 
     /// A standby refuses what only its source can serve. Once it is drained, such a call waits for the promotion.
-    fn check_standby(&self, call: CallId, request: &Request) -> Result<(), Blocked> {
+    fn check_standby(&self, call: CallId, request: &Request, waited_for: Option<Reason>) -> Result<(), Blocked> {
         let Some(standby) = self.store.state.as_view().standby() else { return Ok(()) };
         let is_own = self.clients.calls.caller(call) == Caller::Member;
         let is_served = match request {
@@ -138,6 +138,8 @@ impl Member {
             _ => !uses_data(request) && !is_auth_change(request),
         };
         wait_if(!is_served && standby.is_drained, Reason::Promotion)?;
+        // The takeover was called off, and the client should try again at the source.
+        fail_if(!is_served && waited_for == Some(Reason::Promotion), Status::NotForwarded)?;
         fail_if(!is_served, Status::Standby)
     }
 

@@ -33,6 +33,9 @@ pub struct StandbyState {
     /// Why the standby has stopped following for good; empty while it follows.
     #[prost(string, tag = "8")]
     pub stop_reason: String,
+    /// Whether the cluster has taken over, and is an ordinary one now. A restore drops this state altogether.
+    #[prost(bool, tag = "9")]
+    pub is_promoted: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -1,5 +1,5 @@
-//! `detcd takeover`: promotes a standby in place of its source, or calls that off. [`detcd_core::standby::takeover`] has
-//! the rules. The command keeps no state of its own, so a killed run can be repeated or undone from anywhere.
+//! `detcd takeover`: promotes a standby in place of its source, or calls that off. [`detcd_core::standby::takeover`]
+//! has the rules. The command keeps no state of its own, so a killed run can be repeated or undone from anywhere.
 
 mod source;
 mod standby;
@@ -30,7 +30,11 @@ use crate::recovery::newest::names;
 /// A takeover that has not drained the standby this long after the fence is called off.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-const UNDO: &str = "`detcd takeover --undo`";
+/// How long the source may take to go away after a stop command that has failed.
+const FAILED_STOP_TIMEOUT: Duration = Duration::from_millis(500);
+
+const UNSEEN_FENCE: &str = "warning: the source does not serve, so its fence was not checked again. If somebody has \
+    disarmed it, the standby lacks the later writes, and only --force makes watchers list again\n";
 
 /// One run of the command.
 struct Run<'a> {
@@ -75,18 +79,23 @@ async fn perform(host: &Host, args: &Takeover) -> Result<String, String> {
         return run.undo().await;
     }
     let first = run.source.connect().await;
+    if first.is_err()
+        && let Some(refusal) = run.source.refusal().await
+    {
+        return Err(format!("the source runs, but not with these flags for TLS and the user: {refusal}"));
+    }
     let source_serves = first.is_ok() || run.standby.report.reaches_source;
     let start = decide(&Evidence { standby: &run.state, source_serves, is_forced: args.is_forced });
     let with_cause = |why: &str| first.as_ref().err().map_or(why.into(), |cause| format!("{why}: {cause}"));
     match start.map_err(with_cause)? {
         Start::Fence => run.fence_and_promote(&first.map_err(|why| format!("cannot reach the source: {why}"))?).await,
         Start::StopSource if args.is_dry_run => {
-            Ok("an earlier run has drained the standby; the takeover can go on\n".into())
+            Ok(format!("an earlier run has drained the standby; the takeover can go on\n{UNSEEN_FENCE}"))
         }
         Start::StopSource => {
             say("an earlier run has drained the standby");
             let point = TakeoverPoint { takeover: run.state.takeover, revision: run.standby.report.revision };
-            run.stop_and_promote(point, run.source.urls()).await
+            Ok(run.stop_and_promote(point, run.source.urls()).await? + UNSEEN_FENCE)
         }
         Start::Force => run.force().await,
     }
@@ -126,7 +135,7 @@ impl Run<'_> {
             if has_asked_for_drain { self.undo().await.map(drop) } else { self.source.lift_before(fence.next()).await };
         Err(match lifted {
             Ok(()) => format!("{why}; the takeover is called off, and has left no fence"),
-            Err(_) => format!("{why}; the source may be fenced: repeat this command, or run {UNDO}"),
+            Err(_) => format!("{why}; the source may be fenced: repeat this command, or run it with --undo"),
         })
     }
 
@@ -141,7 +150,11 @@ impl Run<'_> {
         if !self.standby.unreached.is_empty() {
             return Err(format!("{} of the standby did not answer", names(&self.standby.unreached)));
         }
-        fence.check_alarms(&change_alarm(first, AlarmAction::Get, 0).await?)?;
+        let alarms = change_alarm(first, AlarmAction::Get, 0).await?;
+        fence.check_alarms(&alarms)?;
+        if !alarms.is_empty() {
+            say("warning: an earlier run has fenced the source, which rejects writes until a takeover or --undo");
+        }
         let source = self.source.statuses(&voters).await?;
         let report = self.standby.step(Step::Prepare, None).await?;
         let standby = report.state.as_ref().ok_or(Status::NotStandby.message())?;
@@ -151,7 +164,7 @@ impl Run<'_> {
             return Err(unmet.join("; "));
         }
         say(format!(
-            "checked: equal hashes at revision {}, the same users and leases, a lag of {} ms, and no alarm",
+            "checked: equal hashes at revision {}, the same users and leases, a lag of {} ms, and the alarms",
             standby.equal_revision,
             lag.as_millis()
         ));
@@ -176,7 +189,7 @@ impl Run<'_> {
         change_alarm(&voters[0], AlarmAction::Activate, fence.member_id()).await?;
         let fenced = fenced_standing(voters).await?;
         fence.check_alarms(&change_alarm(&voters[0], AlarmAction::Get, 0).await?)?;
-        say(format!("fenced the source at revision {}; until the promotion, {UNDO} calls this off", fenced.revision));
+        say(format!("fenced the source at revision {}; until the promotion, --undo calls this off", fenced.revision));
         let point = TakeoverPoint { takeover, revision: fenced.revision };
         *has_asked_for_drain = true;
         self.standby.step(Step::Drain, Some(point)).await?;
@@ -190,17 +203,22 @@ impl Run<'_> {
     /// Stops the source, whose members are at `urls`, and promotes a drained standby.
     async fn stop_and_promote(&self, point: TakeoverPoint, urls: Vec<Url>) -> Result<String, String> {
         let steps = async {
-            self.run_stop_command().await?;
+            if let Err(why) = self.run_stop_command().await {
+                // A command such as `kill` fails if a member has stopped already.
+                let soon = self.host.now() + FAILED_STOP_TIMEOUT;
+                self.source.wait_until_stopped(&urls, soon).await.map_err(|running| format!("{why}; {running}"))?;
+                say(format!("warning: {why}; going on, because no member of the source answers"));
+            }
             let deadline = self.host.now() + self.args.timeout;
             self.source.wait_until_stopped(&urls, deadline).await?;
             say("stopped the source");
             self.standby.wait_until_listening(deadline).await?;
             self.standby.step(Step::Promote, Some(point)).await
         };
-        let advice = format!("repeat this command to go on; to call it off, run {UNDO} and start the source");
+        let advice = "repeat this command to go on, or run it with --undo to call the takeover off";
         let revision = steps.await.map_err(|why| format!("{why}; the source is fenced: {advice}"))?.revision;
         Ok(format!(
-            "promoted the standby at revision {revision}; no write is lost\n\
+            "promoted the standby at revision {revision}, the last before the fence\n\
              Keep the old members stopped. They stay fenced, but would serve stale reads.\n"
         ))
     }
@@ -225,7 +243,7 @@ impl Run<'_> {
         if self.args.is_dry_run {
             return Ok(format!("the source does not serve, so the promotion can be forced\n{risks}"));
         }
-        self.run_stop_command().await?;
+        self.run_stop_command().await.map_err(|why| format!("{why}; if the source is stopped, leave that flag out"))?;
         let revision = self.standby.step(Step::Force, None).await?.revision;
         Ok(format!("promoted the standby, bumped its revision to {revision}, and marked it compacted\n{risks}"))
     }
@@ -235,7 +253,9 @@ impl Run<'_> {
         let takeover = self.standby.step_anywhere(Step::Next).await?.takeover;
         let lifted = self.source.lift_before(self.fence_of(takeover)).await;
         lifted.map_err(|why| {
-            format!("the standby has released its addresses; start the source, and run {UNDO} again to lift its fence: {why}")
+            format!(
+                "the standby has released its addresses; start the source, and repeat this to lift its fence: {why}"
+            )
         })?;
         Ok("called off: the source has no fence of this standby, which follows it again\n".into())
     }

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use detcd_core::Instant;
+use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use detcd_core::standby::takeover::Fence;
 use detcd_core::types::ClusterId;
+use detcd_wire::grpc::Code;
 use futures_util::future::join_all;
 
-use crate::client::{Client, Endpoints};
+use crate::client::{CallError, Client, Endpoints};
 use crate::commands::fence::change_alarm;
 use crate::net::http_client::exchange;
 use crate::net::tls::Http;
@@ -18,6 +20,7 @@ use crate::os::urls::Url;
 /// A member counts as stopped if it is silent for this long. The fence keeps it from accepting writes in any case.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 const METRICS_BYTES_MAX: usize = 16 << 20;
 
@@ -27,9 +30,32 @@ pub(super) struct Source {
     pub cluster: ClusterId,
 }
 
+fn lacks_quorum(error: &CallError) -> bool {
+    error.is(Status::NotForwarded) || error.code == Code::Unavailable && error.message.starts_with("etcdserver: ")
+}
+
 impl Source {
     pub async fn connect(&self) -> Result<Client, String> {
         Ok(crate::standby::source::connect(&self.endpoints, Some(self.cluster)).await?.0)
+    }
+
+    /// Returns the error of a member that runs and turns this command away, as for wrong TLS flags or a missing user.
+    /// Such a member may serve other clients.
+    pub async fn refusal(&self) -> Option<CallError> {
+        let host = &self.endpoints.host;
+        let ask = async |url: &Url| {
+            host.connect(url).await.ok()?;
+            let read = async {
+                let client = self.endpoints.connect(url).await?;
+                if client.status().await?.header.unwrap_or_default().cluster_id == self.cluster.0 {
+                    client.current().await?;
+                }
+                Ok::<_, CallError>(())
+            };
+            read.await.err().filter(|error| !lacks_quorum(error))
+        };
+        let refusals = join_all(self.endpoints.urls.iter().map(|(_, url)| host.within(REFUSAL_TIMEOUT, ask(url))));
+        refusals.await.into_iter().flatten().flatten().next()
     }
 
     pub fn urls(&self) -> Vec<Url> {

@@ -80,6 +80,7 @@ const UNMET: &[(&str, &str)] = &[
     ("Calls that require a leader", "as before"),
     ("WAL corruption", "as before; the simulator damages them"),
     ("Full disks", "as before; the simulator fills them"),
+    ("Failover", "`.ci/run failover` measures it in both"),
     ("Low memory", "etcd has no such alarm; the simulator injects it"),
 ];
 

@@ -105,10 +105,12 @@ fn etcds_keys_are_undeleted_from_the_archive_of_its_standby_which_then_takes_its
     assert!(is_done && said.contains(&address) && writes(&source) && !writes(&standby), "{said}");
     let (is_done, said) = takeover(&standby, &["--stop-command", "true", "--timeout", "200ms"]);
     assert!(!is_done && said.contains("still answers") && !writes(&source), "{said}");
+    let (is_done, said) = takeover(&standby, &["--dry-run"]);
+    assert!(is_done && said.contains("an earlier run has fenced the source"), "{said}");
     let (is_done, said) = takeover(&standby, &["--undo"]);
     assert!(is_done && writes(&source), "{said}");
     let before = (keys(&source), contents_of_all(&source));
-    let (is_done, said) = takeover(&standby, &["--stop-command", &format!("kill -9 {}", source.pids()[0])]);
+    let (is_done, said) = takeover(&standby, &["--stop-command", &format!("kill -9 {}; false", source.pids()[0])]);
     assert!(is_done, "{said}");
     source.kill(0);
     // These calls go to etcd's address.
@@ -168,4 +170,26 @@ fn a_standby_follows_its_sources_users_and_only_root_takes_over() {
     wait_for("the users", || dry_run("root:word").0);
     let (is_done, said) = dry_run("alice:word");
     assert!(!is_done && said.contains(&standby.endpoints()[0]) && said.contains("permission denied"), "{said}");
+}
+
+/// Follows the advice of `StartError::Standby`.
+#[test]
+fn a_source_that_wants_a_user_is_not_taken_for_lost_and_seeds_only_for_root() {
+    let source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
+    let standby = standby_of(&source, 1, &[]);
+    with_client(&source, async |client| {
+        client.user_add("root", "word", None).await.expect("it adds");
+        client.user_grant_role("root", "root").await.expect("it grants");
+        client.auth_enable().await.expect("it enables");
+    });
+    let (is_done, said) = takeover(&standby, &["--force"]);
+    assert!(!is_done && said.contains("the source runs") && !writes(&standby), "{said}");
+
+    let dir = source.folder().join("refused");
+    let ports =
+        ["listen-client", "advertise-client", "listen-peer"].map(|it| format!("--{it}-urls=http://127.0.0.1:0"));
+    let flags = ["--data-dir", text(&dir), "--standby-of", &source.endpoints()[0], &ports[0], &ports[1], &ports[2]];
+    let (is_done, said) = detcd(&flags);
+    assert!(!is_done && said.contains("a user with the root role is needed"), "{said}");
+    standby_of(&source, 1, &["--standby-user=root:word"]);
 }

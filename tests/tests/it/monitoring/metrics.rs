@@ -97,8 +97,10 @@ fn the_page_lists_what_members_export_and_accounts_for_all_that_etcd_exports() {
     let expiry = || metric(&with_tls, 0, "detcd_tls_certificate_expiry_timestamp_seconds", &["peer-auto-tls"]);
     wait_for("the expiry", || expiry() > metric(&with_tls, 0, "process_start_time_seconds", &[]));
 
+    let standby = start(1, &format!("--standby-of {}", with_tls.endpoints()[0]));
+
     let pages = (0..3).map(|member| get(&cluster, member, "/metrics"));
-    let pages = Vec::from_iter([get(&with_tls, 0, "/metrics")].into_iter().chain(pages));
+    let pages = Vec::from_iter([&with_tls, &standby].map(|sole| get(sole, 0, "/metrics")).into_iter().chain(pages));
     let ours: BTreeMap<_, _> = pages.iter().flat_map(|page| exported(page)).collect();
     let line = |name: &str, kind: &str, labels: BTreeSet<&str>| format!("{name} {kind} {labels:?}");
     let listed = rows("Metrics")
