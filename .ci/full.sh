@@ -431,8 +431,8 @@ section_standby() {
         DETCD_STANDBY_SOURCE=$source DETCD_STANDBY_ROUNDS=${STANDBY_ROUNDS:-30} integration standby_has_etcds_hashes
     done
     heading "standby: takeover"
-    cargo build --locked --release --bin detcd
-    python3 -B tests/procedures/takeover.py target/release/detcd target/debug/detcd-load \
+    cargo build --locked --release --bin detcd --bin detcd-load
+    python3 -B tests/procedures/takeover.py target/release/{detcd,detcd-load} \
         target/ci/etcd/{etcd,etcdctl,etcdutl} target/ci/kubernetes-server/bin "${STANDBY_MEGABYTES:-50}"
 }
 

@@ -42,7 +42,7 @@ class Setup:
     def standby_of(self, source, name):
         flags = [*QUOTA, "--standby-of", ",".join(source.urls), "--standby-user=root:r"]
         flags += [flag.replace("--", "--standby-") for flag in self.tls_flags]
-        standby = Cluster(self.detcd, self.folder / name, flags=flags, tls=self.tls)
+        standby = Cluster(self.detcd, self.folder / name, len(source.urls), flags, self.tls)
         for member, url in zip(standby.members, source.urls):
             member.command += ["--takeover-listen-urls", url]
         return standby
@@ -52,7 +52,7 @@ class Setup:
 
     def run_load(self, cluster, phase):
         shape = ["--objects=10000", "--value-bytes=256", "--rate", WRITES_PER_S, "--seconds", LOAD_S]
-        run(self.load, "kube", phase, *self.client_flags(cluster), *shape)
+        return json.loads(run(self.load, "kube", phase, *self.client_flags(cluster), *shape, "--json"))["cluster"][0]
 
 
 def revision(cluster, url):
@@ -78,12 +78,10 @@ def cpu_per_write(setup, source, standby=None):
         lags.append(time.monotonic() - begin)
 
     before = totals()
-    begin = time.monotonic()
     with Background(sample):
-        setup.run_load(source, "steady")
-    seconds = time.monotonic() - begin
+        report = setup.run_load(source, "steady")
     cpu_s, writes = (after - earlier for after, earlier in zip(totals(), before))
-    return cpu_s / writes, writes / seconds, lags
+    return cpu_s / writes, report["writes"] / report["seconds"], lags
 
 
 def measure_costs(setup, source):
@@ -92,7 +90,7 @@ def measure_costs(setup, source):
     setup.run_load(source, "fill")
     for number in range(3):
         alone.append(cpu_per_write(setup, source)[0])
-        with setup.standby_of(source, f"measured-{number}") as standby:
+        with setup.standby_of(source, f"measured-{len(source.urls)}-{number}") as standby:
             standby.start()
             wait_for("equal hashes", lambda: standby.metric(standby.urls[0], "detcd_standby_equal_revision"))
             cpu_s, rate, samples = cpu_per_write(setup, source, standby)
@@ -101,6 +99,7 @@ def measure_costs(setup, source):
         lags += samples
     p50, p99 = (1000 * statistics.quantiles(lags, n=100)[at] for at in (49, 98))
     rate = statistics.median(rates)
+    print(f"{len(source.urls)} member(s) of each:")
     print(f"at {rate:.0f} writes/s, the lag is {p50:.0f} ms (p99 {p99:.0f}, most {1000 * max(lags):.0f})")
     alone_us, followed_us = (1e6 * statistics.median(each) for each in (alone, followed))
     print(f"the source takes {followed_us:.0f} instead of {alone_us:.0f} µs of CPU time for each write", flush=True)
@@ -175,6 +174,9 @@ def go_back(setup, source, standby):
 
 
 def main(setup, megabytes):
+    # Six members may not reach the rate on a small machine.
+    with Cluster(setup.etcd, setup.folder / "sole", 1, QUOTA, setup.tls) as source:
+        measure_costs(setup, source.start())
     with Cluster(setup.etcd, setup.folder / "etcd", flags=QUOTA, tls=setup.tls) as source:
         measure_costs(setup, source.start())
         etcdctl = [setup.etcdctl, *setup.client_flags(source), "--command-timeout=60s"]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use detcd_core::api::{Request, Response};
-use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op};
 
 use super::generate::Generator;
 use super::server::{Member, ServerError};
@@ -34,13 +34,31 @@ impl Writer {
             self.world.live = found.kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
         }
         for _ in 0..count {
-            let Step::Call(request) = self.generator.next(&self.world) else { continue };
-            if matches!(request, Request::Compact(_)) {
-                before_compaction(self.world.head);
+            let Step::Call(mut request) = self.generator.next(&self.world) else { continue };
+            match &mut request {
+                Request::Range(_) => continue,
+                Request::Txn(txn) => simplify_reads(txn),
+                Request::Compact(_) => before_compaction(self.world.head),
+                _ => {}
             }
             let answer = member.send(request.clone()).await;
             self.world.learn(&request, &answer);
         }
         Ok(())
+    }
+}
+
+/// The members of etcd 3.5 and 3.6 differ after a transaction that reads a revision which they lack (etcd#18667).
+/// 3.5 also panics at an unknown sort target.
+fn simplify_reads(txn: &mut pb::TxnRequest) {
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        match &mut op.request {
+            Some(Op::RequestRange(range)) => {
+                range.revision = 0;
+                range.sort_target = 0;
+            }
+            Some(Op::RequestTxn(nested)) => simplify_reads(nested),
+            _ => {}
+        }
     }
 }
