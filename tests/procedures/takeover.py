@@ -173,6 +173,11 @@ def go_back(setup, source, standby):
     source.start()
 
 
+def write_megabyte(source, number):
+    puts = [{"key": encode(f"/filler/{number}/{n}"), "value": encode(os.urandom(50_000).hex())} for n in range(10)]
+    return source.call("kv/txn", {"success": [{"request_put": put} for put in puts]})
+
+
 def main(setup, megabytes):
     # Six members may not reach the rate on a small machine.
     with Cluster(setup.etcd, setup.folder / "sole", 1, QUOTA, setup.tls) as source:
@@ -180,9 +185,8 @@ def main(setup, megabytes):
     with Cluster(setup.etcd, setup.folder / "etcd", flags=QUOTA, tls=setup.tls) as source:
         measure_costs(setup, source.start())
         etcdctl = [setup.etcdctl, *setup.client_flags(source), "--command-timeout=60s"]
-        filler = encode(os.urandom(50_000).hex())
-        for number in range(10 * megabytes):
-            wait_for("a put", lambda n=number: source.call("kv/put", {"key": encode(f"/filler/{n}"), "value": filler}))
+        for number in range(megabytes):
+            wait_for("a transaction", lambda number=number: write_megabyte(source, number))
         # The kube-apiserver is the user that its certificate names.
         for words in ("user add root:r", "user add client --no-password", "user grant-role client root", "auth enable"):
             run(*etcdctl, *words.split())
@@ -195,7 +199,9 @@ def main(setup, megabytes):
             wait_for("equal hashes", lambda: standby.metric(standby.urls[0], "detcd_standby_equal_revision"))
             print(f"the seed of {megabytes} MB and its comparison took {time.monotonic() - begin:.0f} s", flush=True)
             takeover = [setup.detcd, "takeover", *setup.client_flags(standby), "--user=root:r"]
+            begin = time.monotonic()
             wait_for("the conditions", lambda: subprocess.run([*takeover, "--dry-run"], check=False).returncode == 0)
+            print(f"the dry run and its comparison took {time.monotonic() - begin:.1f} s", flush=True)
             stop = "kill -9 " + " ".join(str(member.process.pid) for member in source.members)
             pause = workload.across("takeover", lambda: run(*takeover, "--stop-command", stop))
             workload.across("going back", lambda: go_back(setup, source, standby))

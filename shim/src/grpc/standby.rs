@@ -27,6 +27,7 @@ pub(crate) enum Step {
     Drain = 3,
     Promote = 4,
     Force = 5,
+    Compare = 6,
 }
 
 #[derive(prost::Message)]
@@ -90,6 +91,7 @@ impl Services {
         match step {
             Step::Report => health::read(&self.calls, false).await.map_err(to_grpc)?,
             Step::Next => commit(StandbyChange::NextTakeover(())).await?,
+            Step::Compare => self.demand(Work::Compare).await?,
             Step::Prepare => self.demand(Work::Prepare).await?,
             Step::Drain => self.demand(Work::Drain(point)).await?,
             Step::Promote => commit(StandbyChange::Promote(point)).await?,

@@ -65,6 +65,8 @@ struct Progress {
 #[derive(Clone, Copy)]
 pub(crate) enum Work {
     /// Catch up on everything, and compare the hashes.
+    Compare,
+    /// Like `Compare`, but a recent equal hash is enough.
     Prepare,
     /// Get the last changes of a fenced source, and commit that.
     Drain(pb::TakeoverPoint),
@@ -101,6 +103,8 @@ struct Session<'a> {
     client: Client,
     /// The store's revision.
     applied: watch::Sender<Revision>,
+    /// Whether the member of `client` computes a hash, which stops its applies.
+    is_hashing: AtomicBool,
 }
 
 /// Proposes a change of the standby's state, on the member's own behalf. The future resolves when it is applied.
@@ -265,7 +269,8 @@ impl Standby {
         self.wait_for_cluster_version().await?;
         let source = ClusterId(state.source);
         let (client, _) = source::connect(&self.endpoints, Some(source)).await?;
-        Ok(Session { standby: self, source, client, applied: watch::Sender::new(self.calls.view().revision()) })
+        let applied = watch::Sender::new(self.calls.view().revision());
+        Ok(Session { standby: self, source, client, applied, is_hashing: AtomicBool::new(false) })
     }
 
     /// The node would hold the first revisions until then, and let later ones overtake them.

@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use detcd_core::api::Status;
@@ -116,7 +118,7 @@ impl Session<'_> {
         let began = host.now();
         let own = *self.applied.borrow();
         self.standby.update_progress(|progress| _ = progress.behind_since.get_or_insert(began));
-        let header = host.within(STALL_TIMEOUT, self.client.current()).await;
+        let header = self.unless_stalled(self.client.current()).await;
         let header = header.ok_or_else(|| format!("{}: timed out", self.client.url))??;
         if header.cluster_id != self.source.0 {
             return Err(format!("{} now belongs to cluster {:x}", self.client.url, header.cluster_id).into());
@@ -132,11 +134,23 @@ impl Session<'_> {
         Ok(())
     }
 
+    /// Returns `None` after [`STALL_TIMEOUT`], or later if the standby's own call of `HashKV` has held the member up.
+    async fn unless_stalled<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        let mut future = pin!(future);
+        loop {
+            let was_hashing = self.is_hashing.load(Ordering::Relaxed);
+            let output = self.standby.calls.host().within(STALL_TIMEOUT, &mut future).await;
+            if output.is_some() || !(was_hashing || self.is_hashing.load(Ordering::Relaxed)) {
+                return output;
+            }
+        }
+    }
+
     /// Waits until the store has `revision`, for as long as it advances.
     pub(super) async fn reach(&self, revision: Revision) -> Result<(), String> {
         let mut applied = self.applied.subscribe();
         while *applied.borrow_and_update() < revision {
-            if self.standby.calls.host().within(STALL_TIMEOUT, applied.changed()).await.is_none() {
+            if self.unless_stalled(applied.changed()).await.is_none() {
                 return Err(format!("no revision of {} was applied for {STALL_TIMEOUT:?}", self.client.url));
             }
         }

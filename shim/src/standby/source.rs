@@ -13,7 +13,7 @@ use crate::os::urls::Url;
 
 /// How long a member may take to connect, to log in and to serve a linearizable read.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for a follower once the leader has answered.
+/// How long to wait for a follower once a less suitable member has answered.
 const FOLLOWER_GRACE: Duration = Duration::from_millis(250);
 
 /// Connects to a member that serves linearizable reads, and returns its status, too. It prefers a follower, because
@@ -22,24 +22,34 @@ pub(crate) async fn connect(
     endpoints: &Endpoints,
     cluster: Option<ClusterId>,
 ) -> Result<(Client, pb::StatusResponse), String> {
+    connect_sparing(endpoints, cluster, None).await
+}
+
+/// Like [`connect`], and prefers another follower than `spared`.
+pub(super) async fn connect_sparing(
+    endpoints: &Endpoints,
+    cluster: Option<ClusterId>,
+    spared: Option<&Url>,
+) -> Result<(Client, pb::StatusResponse), String> {
     let mut attempts: FuturesUnordered<_> =
         endpoints.urls.iter().map(|(_, url)| try_member(endpoints, url, cluster)).collect();
     let mut errors = Vec::new();
-    let mut leader = None;
+    let mut fallback = None;
     loop {
-        let timeout = if leader.is_some() { FOLLOWER_GRACE } else { CONNECT_TIMEOUT * 2 };
+        let timeout = if fallback.is_some() { FOLLOWER_GRACE } else { CONNECT_TIMEOUT * 2 };
         match endpoints.host.within(timeout, attempts.next()).await.flatten() {
-            Some(Ok((client, status))) if status.leader != status.header.unwrap_or_default().member_id => {
-                return Ok((client, status));
+            Some(Ok((client, status))) if status.leader == status.header.unwrap_or_default().member_id => {
+                fallback.get_or_insert((client, status));
             }
-            Some(Ok(found)) => leader = Some(found),
+            Some(Ok(found)) if Some(&found.0.url) == spared => fallback = Some(found),
+            Some(Ok(found)) => return Ok(found),
             Some(Err(error)) => errors.push(error),
             None => break,
         }
     }
     // In a fixed order, so that a repeated error is recognized.
     errors.sort();
-    leader.ok_or_else(|| errors.join("; "))
+    fallback.ok_or_else(|| errors.join("; "))
 }
 
 async fn try_member(

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use detcd_core::Instant;
@@ -22,10 +23,14 @@ const TICK: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a comparison that could not be made.
 const COMPARE_RETRY: Duration = Duration::from_secs(30);
+/// A takeover takes an equal hash of up to this age, because a new one would stall a member of the source.
+const EQUAL_AGE_MAX: Duration = Duration::from_secs(600);
+/// No comparison begins for this long after a takeover's check.
+const TAKEOVER_QUIET: Duration = Duration::from_secs(30);
 /// How often a takeover tries to compare, because a compaction can spoil an attempt.
 const COMPARE_ATTEMPTS: usize = 3;
-/// The pause after a snapshot for the users is this many times as long as its fetch.
-const SNAPSHOT_PAUSE_FACTOR: u32 = 10;
+/// The pause after a snapshot or a failed comparison is this many times as long as it took.
+const PAUSE_FACTOR: u32 = 10;
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(60);
 const TTL_CALLS_MAX: usize = 64;
 const LEASES_PER_ENTRY_MAX: usize = 1000;
@@ -36,6 +41,8 @@ pub(super) struct Upkeep {
     poll_at: Instant,
     compare_at: Instant,
     snapshot_at: Instant,
+    /// The end of the last comparison, if its hashes were equal.
+    equal_at: Option<Instant>,
     /// The errors of the last poll and of the last comparison.
     poll_error: Option<String>,
     compare_error: Option<String>,
@@ -50,8 +57,15 @@ impl From<Interruption> for String {
 
 impl Upkeep {
     pub fn new(now: Instant) -> Upkeep {
-        let leases = KnownLeases::default();
-        Upkeep { leases, poll_at: now, compare_at: now, snapshot_at: now, poll_error: None, compare_error: None }
+        Upkeep {
+            leases: KnownLeases::default(),
+            equal_at: None,
+            poll_at: now,
+            compare_at: now,
+            snapshot_at: now,
+            poll_error: None,
+            compare_error: None,
+        }
     }
 
     pub async fn run(&mut self, session: &Session<'_>, demands: &mut mpsc::Receiver<Demand>) -> Infallible {
@@ -63,7 +77,8 @@ impl Upkeep {
             let pause = TICK.min(standby.settings.compare_interval);
             if let Some(Demand { work, done }) = standby.calls.host().within(pause, demands.recv()).await.flatten() {
                 drop(done.send(match work {
-                    Work::Prepare => self.prepare(session).await,
+                    Work::Compare => self.prepare(session, Duration::ZERO).await,
+                    Work::Prepare => self.prepare(session, EQUAL_AGE_MAX).await,
                     Work::Drain(point) => self.drain(session, point).await,
                 }));
             }
@@ -92,21 +107,25 @@ impl Upkeep {
     }
 
     /// Asks for all TTLs again, because a client may have granted an ID again between two polls.
-    async fn prepare(&mut self, session: &Session<'_>) -> Result<(), String> {
+    async fn prepare(&mut self, session: &Session<'_>, equal_age_max: Duration) -> Result<(), String> {
+        let host = session.standby.calls.host();
         self.leases = KnownLeases::default();
-        self.snapshot_at = session.standby.calls.host().now();
+        self.snapshot_at = host.now();
         session.catch_up().await?;
         self.poll(session).await?;
-        let mut compared = self.compare(session).await;
-        for _ in 1..COMPARE_ATTEMPTS {
-            if compared.is_err() {
-                compared = self.compare(session).await;
+        if self.equal_at.is_none_or(|at| host.now() - at >= equal_age_max) {
+            let mut compared = self.compare(session).await;
+            for _ in 1..COMPARE_ATTEMPTS {
+                if compared.is_err() {
+                    compared = self.compare(session).await;
+                }
             }
+            compared?;
         }
-        compared?;
         session.catch_up().await?;
-        // The drain must not wait for the next poll.
-        self.poll_at = session.standby.calls.host().now() + POLL_INTERVAL;
+        // The drain must not wait for the next poll or comparison.
+        self.poll_at = host.now() + POLL_INTERVAL;
+        self.compare_at = self.compare_at.max(host.now() + TAKEOVER_QUIET);
         Ok(())
     }
 
@@ -159,7 +178,7 @@ impl Upkeep {
             Snapshot::fetch(host, &standby.config, &client).await
         };
         let snapshot = fetch.await;
-        self.snapshot_at = host.now() + (host.now() - began) * SNAPSHOT_PAUSE_FACTOR;
+        self.snapshot_at = host.now() + (host.now() - began) * PAUSE_FACTOR;
         let snapshot = snapshot?;
         let users = host.spawn_blocking(move || users_of_backup(&|offset, len| snapshot.read(offset, len))).await;
         let users = users.map_err(|error| format!("the source's snapshot: {error}"))?;
@@ -173,14 +192,21 @@ impl Upkeep {
     async fn compare(&mut self, session: &Session<'_>) -> Result<(), String> {
         let standby = session.standby;
         let interval = standby.settings.compare_interval;
+        let host = standby.calls.host();
+        let began = host.now();
+        // The session may end before the comparison does.
+        self.compare_at = began + interval;
+        self.compare_error = Some("cannot compare the hashes: the connection has ended".into());
         let compared = session.compare_hashes().await;
+        self.equal_at = (compared == Ok(true)).then(|| host.now());
         let (counter, pause) = match compared {
             Ok(true) => (&standby.metrics.equal, interval),
             Ok(false) => (&standby.metrics.different, interval),
             Err(_) => (&standby.metrics.failed, interval.min(COMPARE_RETRY)),
         };
         counter.inc();
-        self.compare_at = standby.calls.host().now() + pause;
+        // A source is not kept busy with hashes that fail slowly.
+        self.compare_at = host.now() + pause.max(interval.min((host.now() - began) * PAUSE_FACTOR));
         self.compare_error = compared.err().map(|why| format!("cannot compare the hashes: {why}"));
         self.compare_error.clone().map_or(Ok(()), Err)
     }
@@ -240,9 +266,12 @@ impl Session<'_> {
     /// compaction from a cache, as of the compaction before it.
     async fn compare_hashes(&self) -> Result<bool, String> {
         let calls = &self.standby.calls;
-        // The member of this session may have become the leader.
-        let (client, _) = source::connect(&self.standby.endpoints, Some(self.source)).await?;
-        let hash: pb::HashKvResponse = client.call("Maintenance/HashKV", &pb::HashKvRequest { revision: 0 }).await?;
+        let endpoints = &self.standby.endpoints;
+        let (client, _) = source::connect_sparing(endpoints, Some(self.source), Some(&self.client.url)).await?;
+        self.is_hashing.store(client.url == self.client.url, Ordering::Relaxed);
+        let hash = client.call::<pb::HashKvResponse>("Maintenance/HashKV", &pb::HashKvRequest { revision: 0 }).await;
+        self.is_hashing.store(false, Ordering::Relaxed);
+        let hash = hash?;
         self.reach(hash.hashed_revision()).await?;
         self.compact(hash.compact_revision).await?;
         let view = calls.view();

@@ -156,7 +156,7 @@ impl Run<'_> {
             say("warning: an earlier run has fenced the source, which rejects writes until a takeover or --undo");
         }
         let source = self.source.statuses(&voters).await?;
-        let report = self.standby.step(Step::Prepare, None).await?;
+        let report = self.standby.step(if self.args.is_dry_run { Step::Compare } else { Step::Prepare }, None).await?;
         let standby = report.state.as_ref().ok_or(Status::NotStandby.message())?;
         let lag = Duration::try_from_secs_f64(report.lag_s).unwrap_or(Duration::MAX);
         let unmet = Conditions { standby, alarms: &report.alarms, lag, source: &source }.unmet();
