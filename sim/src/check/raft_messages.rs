@@ -50,6 +50,8 @@ struct Tenure {
     responded_at: SortedMap<NodeId, Instant>,
     /// Whether it has answered a heartbeat, so that its term and vote are durable.
     has_answered: bool,
+    /// Whether it has begun to abstain. A response that has waited for an earlier fsync then proves nothing.
+    has_abstained: bool,
 }
 
 /// The frames of the current step.
@@ -57,6 +59,7 @@ struct Tenure {
 struct Step {
     response_from: Option<NodeId>,
     is_handed_over: bool,
+    has_heartbeat: bool,
     owes_heartbeat_response: bool,
     owes_refusal: bool,
     /// Whether that pre-vote is from before the first election.
@@ -116,7 +119,10 @@ impl Member {
             MessageType::MsgSnapshot => self.may_install = true,
             _ if term != own_term => {}
             MessageType::MsgTimeoutNow => self.step.is_handed_over = true,
-            MessageType::MsgHeartbeat => self.step.owes_heartbeat_response = self.tenure.has_answered,
+            MessageType::MsgHeartbeat => {
+                self.step.has_heartbeat = true;
+                self.step.owes_heartbeat_response = self.tenure.has_answered;
+            }
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse => {
                 self.step.response_from = model.counts(from, message.directory).then_some(from);
             }
@@ -172,7 +178,8 @@ impl Member {
             kind => {
                 self.step.has_sent_heartbeat |= kind == MessageType::MsgHeartbeat;
                 if kind == MessageType::MsgHeartbeatResponse && term == model.status.term {
-                    (self.step.owes_heartbeat_response, self.tenure.has_answered) = (false, true);
+                    self.step.owes_heartbeat_response = false;
+                    self.tenure.has_answered |= self.step.has_heartbeat || !self.tenure.has_abstained;
                 }
                 return Ok(());
             }
@@ -215,7 +222,7 @@ impl Member {
         let abstains = end.events.iter().any(|event| matches!(event, Event::Abstaining));
         let may_drop = model.has_rejected_peer || model.is_damaged || abstains;
         if may_drop || status.phase != Phase::Serving || status.members != before.members {
-            *tenure = Tenure::default();
+            *tenure = Tenure { has_abstained: abstains, ..Tenure::default() };
         } else if (status.role, status.term, status.leader) != (before.role, before.term, before.leader) {
             let responded_at = std::mem::take(tenure).responded_at;
             // The quorum is checked after a whole number of heartbeat intervals.

@@ -449,8 +449,8 @@ impl PermissionsCheck {
 /// Returns whether a member fails `request` with `status` before it looks at the caller.
 fn is_for_any_caller(request: &Request, status: Status, txn_ops_max: usize) -> bool {
     use Status::{DowngradeNotPossible, InvalidDowngradeTarget, UnknownMethod, WrongDowngradeFormat};
-    use Status::{MemberBadUrls, NotForLearner, RequestTooLarge, TooManyRequests};
-    matches!(status, TooManyRequests | NotForLearner | MemberBadUrls | RequestTooLarge)
+    use Status::{MemberBadUrls, NotForLearner, NotForwarded, RequestTooLarge, Stranded, TooManyRequests};
+    matches!(status, TooManyRequests | NotForLearner | Stranded | NotForwarded | MemberBadUrls | RequestTooLarge)
         || matches!(status, DowngradeNotPossible | InvalidDowngradeTarget | UnknownMethod | WrongDowngradeFormat)
         || !crate::history::says_nothing_was_done(status)
         || defects(request, txn_ops_max).contains(&status)
