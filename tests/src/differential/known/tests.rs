@@ -81,6 +81,7 @@ const UNMET: &[(&str, &str)] = &[
     ("WAL corruption", "as before; the simulator damages them"),
     ("Full disks", "as before; the simulator fills them"),
     ("Failover", "`.ci/run failover` measures it in both"),
+    ("Stranded members", "as before"),
     ("Low memory", "etcd has no such alarm; the simulator injects it"),
 ];
 
