@@ -2,7 +2,7 @@
 #
 #     docker buildx build --platform linux/amd64,linux/arm64 --file packaging/Dockerfile --tag detcd:0.5.0 .
 
-FROM --platform=$BUILDPLATFORM rust:1.95.0-slim-trixie AS build
+FROM --platform=$BUILDPLATFORM rust:1.100.1-slim-trixie AS build
 ARG TARGETARCH
 WORKDIR /source
 COPY . .

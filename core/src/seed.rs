@@ -8,8 +8,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub fn draw(seed: u64, words: &[u64]) -> u64 {
     let mut bytes = [0u8; 64];
     assert!(words.len() <= 8, "a place has at most eight words");
-    for (slot, word) in bytes.chunks_exact_mut(8).zip(words) {
-        slot.copy_from_slice(&word.to_le_bytes());
+    for (slot, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
+        *slot = word.to_le_bytes();
     }
     xxh3_64_with_seed(&bytes[..words.len() * 8], seed)
 }

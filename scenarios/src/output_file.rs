@@ -75,7 +75,7 @@ impl Output {
             Output::Plot => check_replaceable(path, PLOT_BEGINNING, "plot"),
             // Nothing is lost in a pipe, in `/dev/stdout`, or in a file from `mktemp`.
             Output::Junit | Output::History if path.metadata().is_ok_and(|it| !it.is_dir() && it.len() == 0) => Ok(()),
-            Output::Junit if !parent.exists() && parent != "" => check_directory(parent),
+            Output::Junit if !parent.exists() && !parent.is_empty() => check_directory(parent),
             Output::Junit => {
                 check_file(path, "JUnit report", |head| head.starts_with("<?xml") && head.contains("<testsuite"))
             }

@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         Ok(Command::Verify(args)) => match verify::verify(&args) {
             Ok(found) if found.is_undamaged => print(&found.text),
             Ok(found) => {
-                print(&found.text);
+                let _ = print(&found.text);
                 ExitCode::from(EXIT_FAILED)
             }
             Err(why) => fail(&why, EXIT_FAILED),
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
         Ok(Command::CheckCerts(args)) => match detcd::check_certs::check_certs(&args) {
             Ok(checked) if checked.failures == 0 => print(&checked.text),
             Ok(checked) => {
-                print(&checked.text);
+                let _ = print(&checked.text);
                 ExitCode::from(EXIT_FAILED)
             }
             Err(why) => fail(&why, EXIT_FAILED),

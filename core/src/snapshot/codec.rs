@@ -115,8 +115,7 @@ impl<'a> Decoder<'a> {
     pub(super) fn ids(&mut self) -> Option<Vec<u64>> {
         let len = usize::try_from(self.u32()?).ok()?;
         let bytes = self.take(len.checked_mul(8)?)?;
-        let ids: Vec<u64> =
-            bytes.chunks_exact(8).map(|id| u64::from_le_bytes(id.try_into().expect("eight bytes"))).collect();
+        let ids: Vec<u64> = bytes.as_chunks().0.iter().map(|&id| u64::from_le_bytes(id)).collect();
         ids.is_sorted_by(|a, b| a < b).then_some(ids)
     }
 }

@@ -46,7 +46,7 @@ impl Default for Width {
     }
 }
 
-type Items<T> = SmallVec<[T; WIDTH_MAX]>;
+type Items<T> = SmallVec<T, WIDTH_MAX>;
 
 /// An index, or one of its subtrees. Cloning is O(1).
 #[derive(Clone, Debug)]

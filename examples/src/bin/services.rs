@@ -121,7 +121,7 @@ async fn call(mut client: Client) -> Result<(), AppError> {
 
 /// Calls the next server twice a second.
 async fn call_in_turn(healthy: &watch::Receiver<Vec<String>>) {
-    for turn in 0.. {
+    for turn in 0..=usize::MAX {
         let services = healthy.borrow().clone();
         if let Some(address) = services.get(turn % services.len().max(1)) {
             match timeout(Duration::from_secs(1), greeting(address)).await {

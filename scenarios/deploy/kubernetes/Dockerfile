@@ -1,6 +1,6 @@
 # docker build -f scenarios/deploy/kubernetes/Dockerfile \
 #     --build-arg COMMIT="$(git log -1 --format='%ct %H')" -t detcd-sim .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 ARG COMMIT=
 WORKDIR /detcd
 COPY . .

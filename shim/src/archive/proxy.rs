@@ -18,7 +18,7 @@ pub(super) fn choose(settings: &Settings, target: &Uri) -> Result<Option<Interce
     // With one of these unescaped in it, a part of the password would be taken for the host.
     let authority = url.split_once("://").map_or(url, |(_, rest)| rest);
     let is_ambiguous = authority.rsplit_once('@').is_some_and(|(user, _)| user.contains(['/', '?', '#', '@']));
-    match Matcher::builder().all(url).build().intercept(target) {
+    match Matcher::builder().all(url).build_lossy().intercept(target) {
         Some(proxy) if !is_ambiguous && matches!(proxy.uri().scheme_str(), Some("http" | "https")) => Ok(Some(proxy)),
         _ => Err(format!("{name} must be an http or https URL, with any user and password percent-encoded")),
     }
@@ -27,7 +27,7 @@ pub(super) fn choose(settings: &Settings, target: &Uri) -> Result<Option<Interce
 fn is_exempt(target: &Uri, no_proxy: &str) -> bool {
     // The matcher applies `*` only to names, and does not know ports.
     no_proxy.split(',').map(str::trim).any(|it| it == "*" || target.authority().is_some_and(|own| own.as_str() == it))
-        || Matcher::builder().all("any").no(format!("{LOCAL},{no_proxy}")).build().intercept(target).is_none()
+        || Matcher::builder().all("any").no(format!("{LOCAL},{no_proxy}")).build_lossy().intercept(target).is_none()
 }
 
 #[cfg(test)]

@@ -415,7 +415,7 @@ impl Service for Routes {
     fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static {
         let is_shared = self.console_of(request.uri().path()).is_none();
         let (answer, allowed) = match self.admit(&request) {
-            Ok(allowed) => (Either::Left(self.answer(request)), Some(allowed).filter(|_| is_shared)),
+            Ok(allowed) => (Either::Left(self.answer(request)), is_shared.then_some(allowed)),
             Err(refusal) => (Either::Right(std::future::ready(crate::net::http::boxed(*refusal))), None),
         };
         async move {

@@ -201,7 +201,7 @@ impl ErrorsCheck {
                         }
                         _ => false,
                     },
-                    busy_steps: Some(self.busy_steps).filter(|_| !cluster.members().any(|it| is_busy(it, &it.status))),
+                    busy_steps: (!cluster.members().any(|it| is_busy(it, &it.status))).then_some(self.busy_steps),
                     is_over_limit: config.is_some_and(|config| calls.len() >= config.calls_waiting_max),
                     at_learner: member.is_learner(),
                 };

@@ -121,7 +121,7 @@ impl LogMatchingCheck {
             Note::Applied { index, term, .. } => self.applied(machine, *index, *term),
             Note::Installing { index, term } => {
                 let log = &mut self.logs[machine];
-                log.installing = Some((*index, *term)).filter(|_| log.term(index.0) != Some(*term));
+                log.installing = (log.term(index.0) != Some(*term)).then_some((*index, *term));
                 Ok(())
             }
             Note::Installed { index, term, .. } => {

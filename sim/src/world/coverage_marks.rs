@@ -122,7 +122,7 @@ impl LeaseEnds {
 }
 
 /// The values that an operation writes. Most have one.
-type Values = SmallVec<[Bytes; 1]>;
+type Values = SmallVec<Bytes, 1>;
 
 /// Detects writes with an unknown outcome whose effect a client sees later.
 #[derive(Debug, Default)]

@@ -318,7 +318,7 @@ async fn repeat(mut client: Client, draws: Draws, budget: Arc<AtomicU64>, until:
     let take = |left: u64| left.checked_sub(1);
     for number in 0.. {
         let begin = Instant::now();
-        if begin >= until || budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
+        if begin >= until || budget.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
             break;
         }
         let operation = client.perform(draw_below(draws.seed, &[draws.client, number], draws.key_space));

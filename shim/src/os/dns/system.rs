@@ -279,7 +279,10 @@ impl Query {
         query.set_flags(PacketFlag::RECURSION_DESIRED);
         query.questions.push(question.clone());
         let question_end = query.build_bytes_vec().map_err(io::Error::other)?.len();
-        *query.opt_mut() = has_edns.then(|| OPT { opt_codes: Vec::new(), udp_packet_size: UDP_BYTES_MAX, version: 0 });
+        if has_edns {
+            let edns = OPT { opt_codes: Vec::new(), udp_packet_size: UDP_BYTES_MAX, version: 0, flags: 0 };
+            *query.opt_mut() = Some(edns);
+        }
         Ok(Query { bytes: query.build_bytes_vec().map_err(io::Error::other)?, question_end })
     }
 

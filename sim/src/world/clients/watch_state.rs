@@ -246,9 +246,9 @@ impl Session {
     /// Returns the indexes of the watches that a response belongs to. A `created` response belongs to the oldest
     /// unconfirmed watcher, a progress response for the stream to all confirmed ones, and any other to the watcher with
     /// its ID. A response that matches none goes to the first watcher, so that the checker sees it.
-    pub fn meant(&self, response: &WatchResponse) -> SmallVec<[usize; 2]> {
+    pub fn meant(&self, response: &WatchResponse) -> SmallVec<usize, 2> {
         let open = || self.watches.iter().enumerate().filter(|(_, watch)| watch.watcher.is_some());
-        let meant: SmallVec<_> = if response.created {
+        let meant: SmallVec<_, 2> = if response.created {
             let waiting = open().filter(|(_, watch)| !watch.was_created);
             waiting.min_by_key(|(_, watch)| watch.watcher).map(|(place, _)| place).into_iter().collect()
         } else {

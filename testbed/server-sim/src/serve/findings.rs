@@ -153,7 +153,10 @@ impl<'a> Findings<'a> {
 
     /// Writes the report, and returns its path. Without a command, events are only kept with `--keep`.
     pub fn write_report(&self) -> Option<PathBuf> {
-        let trial = Some(&self.run.trial).filter(|_| !self.run.lines.is_empty())?;
+        if self.run.lines.is_empty() {
+            return None;
+        }
+        let trial = &self.run.trial;
         let html = report_path(trial);
         let smaller = self.shrunk.as_ref().filter(|it| it.faults.0.len() < it.before).and_then(|it| it.run.as_ref());
         let runs = match smaller {

@@ -90,7 +90,7 @@ fn pauses_and_crashes_reach_the_tasks_that_a_program_spawns() {
         let program = sim.spawn("ticker", async move || {
             let ticks = Arc::clone(&shared);
             let task = tokio::spawn(async move {
-                for tick in 1.. {
+                for tick in 1..=u64::MAX {
                     ticks.store(tick, Relaxed);
                     sleep(SECOND).await;
                 }

@@ -25,7 +25,7 @@ type Unread = axum::body::BodyDataStream;
 async fn member(is_cold: bool) -> Process {
     let member = Process::with_values(0).await;
     let mut kv = KvClient::new(member.0.channel(0).await);
-    for byte in [b'a', b'b'] {
+    for byte in *b"ab" {
         insist("a put", async || kv.put(put("e/1", vec![byte; VALUE_BYTES])).await).await;
     }
     let short = |n| pb::RequestOp { request: Some(Op::RequestPut(put(&format!("s{n}"), vec![0; 10_000]))) };

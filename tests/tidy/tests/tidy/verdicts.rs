@@ -36,7 +36,8 @@ fn uncounted_excuses(tree: &[Source]) -> Vec<String> {
         .collect();
     let declared = checkers.lines().filter_map(|line| {
         let (kind, rest) = line.trim_start().split_once(' ')?;
-        Some(rest.split_once(" = ")?.0).filter(|_| ["Excuses", "Skips"].contains(&kind))
+        let (name, _) = rest.split_once(" = ")?;
+        ["Excuses", "Skips"].contains(&kind).then_some(name)
     });
     let is_counted = |name: &&str| [")", ","].iter().any(|end| checkers.contains(&format!("Excuse::{name}{end}")));
     declared.filter(|name| !is_counted(name)).map(String::from).collect()
