@@ -208,10 +208,7 @@ section_fidelity() {
 section_failover() {
     needs_etcd
     needs_conda kubernetes-server=1.34.3
-    local missing=()
-    command -v javac >/dev/null || missing+=(default-jdk-headless)
-    command -v mvn >/dev/null || missing+=(maven)
-    apt_install "${missing[@]}"
+    needs_commands javac mvn
     cargo build --locked --release --bin detcd
     etcd_go build -o "$PWD/target/ci/etcd/probe" ./probe
     mvn --quiet --batch-mode --file tests/clients/java package
@@ -303,11 +300,19 @@ integration() {
     ! grep '^SKIPPED' $log
 }
 
+# For the toolchains of which Debian's packages are too old.
+needs_commands() {
+    local name
+    for name in "$@"; do
+        command -v "$name" >/dev/null || { echo "$name is required; CONTRIBUTING.md has the version" && return 1; }
+    done
+}
+
 needs_browser() {
     local missing=()
     command -v chromium >/dev/null || missing+=(chromium)
     command -v openssl >/dev/null || missing+=(openssl)
-    command -v npm >/dev/null || missing+=(nodejs npm)
+    needs_commands npm
     apt_install "${missing[@]}"
 }
 
@@ -322,9 +327,7 @@ section_clients() {
     local missing=() built=target/clients
     command -v curl >/dev/null || missing+=(curl)
     command -v age >/dev/null || missing+=(age)
-    command -v javac >/dev/null || missing+=(default-jdk-headless)
-    command -v mvn >/dev/null || missing+=(maven)
-    command -v npm >/dev/null || missing+=(nodejs npm)
+    needs_commands javac mvn npm
     python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
     command -v initdb >/dev/null || compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || missing+=(postgresql)
     apt_update
@@ -344,8 +347,8 @@ section_clients() {
     etcd_go vet ./...
     local scripts=(tests/clients tests/clients/patroni tests/etcdctl/compare examples/mistakes examples/services
         testbed/pytest-detcd tests/procedures packaging/wheel)
-    $built/python/bin/ruff check --no-cache --line-length 120 "${scripts[@]}"
-    $built/python/bin/ruff format --no-cache --check --line-length 120 "${scripts[@]}"
+    $built/python/bin/ruff check --no-cache "${scripts[@]}"
+    $built/python/bin/ruff format --no-cache --check "${scripts[@]}"
     cp examples/mistakes/libraries/stm.js $built/node
     (cd $built/node && npx eslint .)
 }

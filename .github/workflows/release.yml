@@ -17,7 +17,7 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     # Programs that are linked on Debian 12 need only glibc 2.34.
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@v5
         with:
@@ -57,6 +57,8 @@ jobs:
       - uses: azure/setup-helm@v4
         with:
           version: ${{ env.HELM_VERSION }}
+      # This installs the version in .python-version, which the wheel requires.
+      - uses: actions/setup-python@v6
       - uses: actions/download-artifact@v5
         with:
           name: release

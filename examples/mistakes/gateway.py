@@ -26,7 +26,7 @@ def stream(path: str, request: Message) -> Iterator[Message]:
     try:
         with OPENER.open(url, json.dumps(request).encode(), timeout=1) as lines:
             yield from map(json.loads, lines)
-    except (OSError, ValueError, http.client.HTTPException):
+    except OSError, ValueError, http.client.HTTPException:
         time.sleep(0.05)
 
 

@@ -1,6 +1,6 @@
 """Three nodes run an HA loop on Patroni's DCS layer, without PostgreSQL:
 
-    pip install 'patroni[etcd3]==4.1.5' 'psycopg[binary]'
+    pip install 'patroni[etcd3]==4.1.6' 'psycopg[binary]'
     detcd-sim serve --ready-on-begin -- python3 patroni_failover.py
 
 No node stays the primary through a whole cycle in which another has the leader key. After the faults, there is one

@@ -163,7 +163,7 @@ def run_case(kubelet: Kubelet, case: str, released: Path) -> bool:
             else:
                 {"quorum": quorum, "values": values}[case](release, client)
         release.uninstall()
-    except (AssertionError, OSError):
+    except AssertionError, OSError:
         print(f"{release.namespace}: FAILED\n{traceback.format_exc()}{release.kubectl('get pods')}")
         for log in kubelet.cluster.folder.glob(f"{release.namespace}.*.log"):
             print(f"{log.name}: {log.read_text()[-2000:]}")

@@ -23,7 +23,7 @@ SECRETS_PERIOD_S = 5
 class Pod:
     """Runs one pod from its scheduling to its deletion."""
 
-    def __init__(self, kubelet: "Kubelet", manifest: Object, address: str) -> None:
+    def __init__(self, kubelet: Kubelet, manifest: Object, address: str) -> None:
         self.kubelet = kubelet
         self.cluster = kubelet.cluster
         self.address = address

@@ -45,7 +45,7 @@ class Item:
     def is_exhaustive(self) -> bool:
         return "non_exhaustive" not in self.json["attrs"]
 
-    def children(self, ids: list[int | None]) -> list["Item"]:
+    def children(self, ids: list[int | None]) -> list[Item]:
         """Returns those of the items that are public."""
         index = self.crate["index"]
         return [Item(self.crate, index[str(child)]) for child in ids if str(child) in index]
@@ -57,7 +57,7 @@ class Item:
         summary = self.crate["paths"].get(str(target), private)
         return f"{summary['kind']} {'::'.join(summary['path'])}"
 
-    def fields(self) -> tuple[list["Item"], bool]:
+    def fields(self) -> tuple[list[Item], bool]:
         """Returns the public fields of a struct or variant, and whether a user can write it as a literal."""
         match self.inner["kind"]:
             case {"tuple": ids}:

@@ -26,7 +26,7 @@ class Writer:
         # The keys of our items that the text has mentioned.
         self.mentions: set[str] = set()
 
-    def nested(self) -> "Writer":
+    def nested(self) -> Writer:
         """Returns a writer for a member of the item, which has its type parameters in scope."""
         writer = Writer(self.crates, self.renamed, self.item)
         writer.parameters = dict(self.parameters)

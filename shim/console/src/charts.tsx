@@ -72,7 +72,7 @@ export function Charts() {
 }
 
 function Chart({ title, note, format, series, points }: Spec & { points: Point[] }) {
-  const [element, plot] = [useRef<HTMLDivElement>(null), useRef<uPlot>()];
+  const [element, plot] = [useRef<HTMLDivElement>(null), useRef<uPlot>(null)];
   useLayoutEffect(() => {
     const axis = { stroke: LABELS, grid: { stroke: GRID, width: 1 }, ticks: { show: false }, font: "11px system-ui" };
     const options: uPlot.Options = {

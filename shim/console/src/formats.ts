@@ -1,6 +1,6 @@
 // Recognizes the format of a value, and makes it readable.
 
-import Pbf from "pbf";
+import { PbfReader } from "pbf";
 
 import { type Bytes, hexDump, toArray, toText, visible } from "./bytes";
 import { indent, isJson } from "./json";
@@ -22,8 +22,8 @@ export function readable(value: Bytes): Readable {
 type Message = Uint8Array | undefined;
 
 /** Returns each occurrence of a field in a protobuf message. */
-function field<T>(message: Message, number: number, read: (reader: Pbf) => T): T[] {
-  const [found, reader] = [[] as T[], new Pbf(message ?? new Uint8Array())];
+function field<T>(message: Message, number: number, read: (reader: PbfReader) => T): T[] {
+  const [found, reader] = [[] as T[], new PbfReader(message ?? new Uint8Array())];
   reader.readFields((tag) => void (tag === number && found.push(read(reader))), null);
   if (reader.pos !== reader.length) throw new Error("truncated message");
   return found;

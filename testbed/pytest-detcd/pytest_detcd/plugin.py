@@ -168,7 +168,7 @@ def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:
 
 
 @pytest.hookimpl(wrapper=True, trylast=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     """Confines the faults of `--each-call` to the test itself, without its fixtures."""
     if RUN not in item.stash:
         return (yield)

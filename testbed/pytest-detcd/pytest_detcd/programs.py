@@ -14,7 +14,7 @@ def find_program(name: str) -> str:
     """
     site = Path(__file__).parent.parent
     for distribution in importlib.metadata.distributions(name="pytest-detcd", path=[str(site)]):
-        # Not `distribution.files`, which from Python 3.12 on leaves out files that have moved.
+        # Not `distribution.files`, which leaves out files that have moved.
         for row in csv.reader((distribution.read_text("RECORD") or "").splitlines()):
             if not row or Path(row[0]).name != name:
                 continue

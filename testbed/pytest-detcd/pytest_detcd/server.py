@@ -21,7 +21,7 @@ class Server:
         self._command = [find_program("detcd-sim"), "serve", "--driven", "--quiet", *flags, "--", *label]
         self._lines: queue.SimpleQueue[str] = queue.SimpleQueue()
 
-    def runs(self) -> Generator[dict[str, str], None, None]:
+    def runs(self) -> Generator[dict[str, str]]:
         """Yields the environment of each run. Each needs an `answer`."""
         with tempfile.TemporaryFile("w+", errors="replace") as log:
             try:

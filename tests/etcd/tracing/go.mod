@@ -1,7 +1,7 @@
 // A module of its own, so that the collector does not change the versions with which etcd is built.
 module detcd/tracing
 
-go 1.26.0
+go 1.27.0
 
 require (
 	go.etcd.io/etcd/api/v3 v3.7.4
