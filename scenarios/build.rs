@@ -12,9 +12,9 @@ fn main() {
     println!("cargo::rustc-env=DETCD_PROFILE={}", profile());
 }
 
-/// The name of cargo's profile, which it tells only through the path of `OUT_DIR`: .../PROFILE/build/CRATE-HASH/out.
+/// The name of cargo's profile, which it tells only through the path of `OUT_DIR`: .../PROFILE/build/CRATE/HASH/out.
 fn profile() -> String {
     let out = PathBuf::from(env::var("OUT_DIR").expect("cargo gives an OUT_DIR"));
-    let profile = out.ancestors().nth(3).and_then(Path::file_name);
+    let profile = out.ancestors().nth(4).and_then(Path::file_name);
     profile.map_or_else(|| "unknown".to_string(), |name| name.to_string_lossy().into_owned())
 }

@@ -8,6 +8,9 @@ use std::{env, io};
 /// If this variable is set, the programs are up to date, and cargo is not started. It would wait for the build lock.
 const PREBUILT: &str = "DETCD_PREBUILT";
 
+/// Cargo runs a test or a benchmark as `PROFILE/build/PACKAGE/HASH/out/NAME-HASH`, this far below its programs.
+const TEST_DEPTH: usize = 5;
+
 /// The one program of the server level. Two others only start it under their names.
 pub const SERVER_LEVEL: &str = "detcd-serve";
 
@@ -37,23 +40,20 @@ fn selection<'a>(names: &[&'a str]) -> Vec<&'a str> {
 /// # Errors
 /// Fails if the path of this program is unknown, or if the build fails. Cargo has then printed why.
 pub fn directory(names: &[&str]) -> io::Result<PathBuf> {
-    let mut directory = env::current_exe()?;
-    directory.pop();
+    let own = env::current_exe()?;
     let is_test = is_test();
-    if is_test {
-        directory.pop();
-    }
+    let directory = own.ancestors().nth(if is_test { TEST_DEPTH } else { 1 }).unwrap_or(&own).to_owned();
     if (is_test || checkout().is_some()) && env::var_os(PREBUILT).is_none() {
         build(names, &directory, is_test)?;
     }
     Ok(directory)
 }
 
-/// Returns whether this process is a test or a benchmark, which cargo runs as `PROFILE/deps/NAME-HASH`.
+/// Returns whether this process is a test or a benchmark.
 pub fn is_test() -> bool {
     let own = env::current_exe().unwrap_or_default();
     let suffix = own.to_str().and_then(|path| path.rsplit('-').next()).unwrap_or_default();
-    is_in("deps") && suffix.len() == 16 && u64::from_str_radix(suffix, 16).is_ok()
+    is_in("out") && suffix.len() == 16 && u64::from_str_radix(suffix, 16).is_ok()
 }
 
 /// Returns the root of the workspace, if `cargo run --release` has started this process from it.
