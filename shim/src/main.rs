@@ -103,8 +103,6 @@ fn run(config: Config, given: &FlagValues) -> ExitCode {
     process::log_warnings(&config, given);
     allow_many_files();
     warn_if_allocator_keeps_memory();
-    #[cfg(target_os = "linux")]
-    disable_huge_pages();
     let host = Host::start().fitted(config.cpus, config.memory_limit_bytes);
     let workers = host.worker_threads();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
@@ -160,17 +158,6 @@ fn allow_many_files() {
 fn warn_if_allocator_keeps_memory() {
     if std::env::var("MIMALLOC_PURGE_DELAY").is_ok_and(|delay| delay.starts_with('-')) {
         tracing::warn!("with a negative MIMALLOC_PURGE_DELAY, freed memory is kept, and NOMEMORY never ends; unset it");
-    }
-}
-
-/// Disables transparent huge pages, unless the operator has configured them for the allocator. Each thread's heap keeps
-/// some partly used, which doubles the memory of a small member.
-#[cfg(target_os = "linux")]
-fn disable_huge_pages() {
-    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none()
-        && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
-    {
-        tracing::warn!(%error, "failed to disable transparent huge pages");
     }
 }
 

@@ -85,6 +85,14 @@ impl Host {
         }
     }
 
+    /// Returns the allocator's free pages to the kernel. A simulated host has no allocator of its own.
+    pub(crate) fn release_free_memory(&self) {
+        if self.simulated.is_none() {
+            // The collection of any heap purges the arenas that all heaps share.
+            mimalloc::Heap::new().collect(true);
+        }
+    }
+
     /// Returns the CPU time that this thread has used. A simulated thread uses none.
     pub(crate) fn cpu_time(&self) -> Duration {
         self.read_cpu_clock(ClockId::ThreadCPUTime)

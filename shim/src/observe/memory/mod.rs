@@ -34,8 +34,9 @@ const LEASE_BYTES: u64 = 360;
 const CONNECTION_BYTES: u64 = 5_500;
 /// What TLS adds to a connection.
 const TLS_BYTES: u64 = 9_000;
-/// An allocation of this size gets one of mimalloc's pages to itself.
-const PURGE_BYTES: usize = 1 << 20;
+/// How long freed memory may stay with the allocator. By itself mimalloc keeps it for seconds, or for good in an idle
+/// member, and the alarm would count it.
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shrinks the memory that neither deletion nor compaction frees, so that it cannot keep the alarm active under a small
 /// limit. Returns the budgets.
@@ -64,7 +65,12 @@ pub async fn monitor(
     };
     let (mut probe, host) = (Probe::default(), calls.host());
     let (mut memory, mut next_warning) = (MemoryUse { used_bytes: 0, limit_bytes: 0 }, Instant::default());
+    let mut next_purge = Instant::default();
     while calls.status().phase.takes_part() {
+        if host.now() >= next_purge {
+            next_purge = host.now() + PURGE_INTERVAL;
+            host.release_free_memory();
+        }
         // If a file cannot be read for lack of descriptors, keep the last measurement instead of concluding that there
         // is no limit.
         lacks_descriptors.store(false, Relaxed);
@@ -93,8 +99,6 @@ pub async fn monitor(
             next_warning = host.now() + WARNING_INTERVAL;
             warn(&metrics);
         }
-        // mimalloc returns unused memory to the kernel only when it frees a page, which an idle member never does.
-        drop(std::hint::black_box(Vec::<u8>::with_capacity(PURGE_BYTES)));
         host.pause(interval(with_reserve)).await;
     }
 }
