@@ -46,6 +46,7 @@ const (
 	weakKeys     = "Weak keys"
 	revokedPeers = "Revoked peers"
 	tlsFiles     = "TLS file formats"
+	mappedIPs    = "IPv4-mapped addresses"
 )
 
 // The chains of one batch are judged with one of these lists of allowed names.
@@ -118,7 +119,7 @@ func (c *comparison) run() {
 			file = "crl"
 		}
 		write(dir, file, form.apply(string(must(os.ReadFile(filepath.Join(dir, file))))))
-		c.judge("CA or CRL file", dir+": "+form.name, "", form.lenient, func(s *server) bool {
+		c.judge("CA or CRL file", dir+": "+form.name, "", fileFormat(form.lenient), func(s *server) bool {
 			defer s.stop()
 			return s.start(dir, bothPorts(dir)) && ask(s.clientAddress, versionRequest, c.good) != nil
 		})
@@ -169,21 +170,39 @@ func (c *comparison) start(dir string, flags []string) {
 }
 
 // judge compares the two verdicts, and returns detcd's. stricter names the row of docs/reference/differences.md by
-// which detcd may reject what etcd accepts. lenient allows the opposite, which is only for the formats of files.
-func (c *comparison) judge(kind, what, stricter string, lenient bool, accepts func(*server) bool) bool {
+// which detcd may reject what etcd accepts, and lenient the row that allows the opposite.
+func (c *comparison) judge(kind, what, stricter, lenient string, accepts func(*server) bool) bool {
 	etcd, detcd := accepts(c.servers[0]), accepts(c.servers[1])
 	switch {
 	case etcd == detcd:
 		c.counts[kind+map[bool]string{true: ": both accept", false: ": both reject"}[etcd]]++
 	case etcd && stricter != "":
 		c.counts[fmt.Sprintf("%s: only etcd accepts (%s)", kind, stricter)]++
-	case detcd && lenient:
-		c.counts[fmt.Sprintf("%s: only detcd accepts (%s)", kind, tlsFiles)]++
+	case detcd && lenient != "":
+		c.counts[fmt.Sprintf("%s: only detcd accepts (%s)", kind, lenient)]++
 	default:
 		c.unexplained++
 		fmt.Printf("DIFFERENT %s: etcd accepts %t, detcd %t: %s\n", kind, etcd, detcd, what)
 	}
 	return detcd
+}
+
+// fileFormat returns tlsFiles if only detcd reads the file.
+func fileFormat(onlyDetcdReads bool) string {
+	if onlyDetcdReads {
+		return tlsFiles
+	}
+	return ""
+}
+
+// mappedAddress returns mappedIPs if Go cannot parse one of the certificates because of an IPv4-mapped address.
+func mappedAddress(certificates [][]byte) string {
+	for _, der := range certificates {
+		if _, err := x509.ParseCertificate(der); err != nil && strings.Contains(err.Error(), "IPv4-mapped") {
+			return mappedIPs
+		}
+	}
+	return ""
 }
 
 // weakness returns weakKeys if one of the certificates has a P-224 key or a short RSA key.
@@ -218,7 +237,8 @@ func (c *comparison) compareChains(chains []*chain, allowed []string) {
 			fmt.Println(what)
 		}
 		stricter := weakness(slices.Concat(chain.presented.Certificate, chain.trusted)...)
-		accepted := c.judge("client", what, stricter, false, func(s *server) bool {
+		lenient := mappedAddress(chain.presented.Certificate)
+		accepted := c.judge("client", what, stricter, lenient, func(s *server) bool {
 			return ask(s.clientAddress, versionRequest, chain) != nil
 		})
 		leaf, err := x509.ParseCertificate(chain.presented.Certificate[0])
@@ -230,14 +250,14 @@ func (c *comparison) compareChains(chains []*chain, allowed []string) {
 		}
 		// Both servers would look up the DNS names of a peer whose address is not in its certificate.
 		if err != nil || len(leaf.DNSNames) == 0 || leaf.VerifyHostname("127.0.0.1") == nil {
-			c.judge("connecting peer", what, stricter, false, func(s *server) bool {
+			c.judge("connecting peer", what, stricter, lenient, func(s *server) bool {
 				return ask(s.peerAddress, s.peerRequest, chain) != nil
 			})
 		}
 		if stricter == "" && chain.revoked != nil {
 			stricter = revokedPeers
 		}
-		c.judge("listening peer", what, stricter, false, func(s *server) bool { return dialled[s][index] })
+		c.judge("listening peer", what, stricter, lenient, func(s *server) bool { return dialled[s][index] })
 	}
 }
 
@@ -274,7 +294,7 @@ func (c *comparison) comparePairs(pairs []pair) {
 		if first, _ := pem.Decode([]byte(p.certificate)); first != nil {
 			stricter = weakness(first.Bytes)
 		}
-		c.judge("own certificate and key", p.note, stricter, p.lenient, func(s *server) bool {
+		c.judge("own certificate and key", p.note, stricter, fileFormat(p.lenient), func(s *server) bool {
 			served := ask(s.clientAddress, versionRequest, c.good)
 			if served == nil || bytes.Equal(served, previous[s]) {
 				return false
