@@ -150,6 +150,7 @@ section_speed() {
     if [ ! -e $tree/detcd ]; then
         mkdir -p $tree
         git archive $released | tar --extract --touch --directory $tree
+        cp rust-toolchain.toml $tree
         (cd $tree && cargo build --locked --release --bin detcd --target-dir ../target)
         cp target/released/target/release/detcd $tree/detcd
     fi
@@ -284,6 +285,7 @@ build_released() {
     git cat-file -e $1 || { echo "commit $1 is missing; try git fetch --unshallow"; return 1; }
     mkdir -p $tree
     git archive $1 | tar --extract --touch --directory $tree
+    cp rust-toolchain.toml $tree
     # All get the profiles of $released, which end the file. Those of 7734d58 optimise every dependency.
     sed -i '/^\[profile/,$d' $tree/Cargo.toml
     git show $released:Cargo.toml | sed -n '/^\[profile/,$p' >>$tree/Cargo.toml

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 Json = Any
 
 # That of the toolchain in rust-toolchain.toml. rustdoc-json-types/lib.rs in Rust's repository defines the format.
-FORMAT_VERSION = 57
+FORMAT_VERSION = 61
 
 
 class Name(NamedTuple):
