@@ -82,6 +82,7 @@ const UNMET: &[(&str, &str)] = &[
     ("Full disks", "as before; the simulator fills them"),
     ("Failover", "`.ci/run failover` measures it in both"),
     ("Stranded members", "as before"),
+    ("IPv4-mapped addresses", "tests/etcd/certificates compares them"),
     ("Low memory", "etcd has no such alarm; the simulator injects it"),
 ];
 
