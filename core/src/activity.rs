@@ -6,7 +6,7 @@ use crate::log::Entry;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::response_op::Response as OpResponse;
-use crate::state_machine::Command;
+use crate::state_machine::{Command, Unreadable};
 use crate::types::{CallId, LogIndex, NodeId};
 
 /// The work that a node has done since [`crate::Outputs::clear`].
@@ -84,6 +84,10 @@ pub enum Event {
     ReadIndexTimedOut,
     /// A ReadIndex round was lost because the term changed, and is retried.
     ReadIndexLost,
+    /// A value file has turned out to be damaged. This is the first of its values that could not be read.
+    ValueDamaged(Box<Unreadable>),
+    /// All damaged values have been repaired or compacted.
+    ValuesRepaired,
     /// This member may have been wiped, and does not vote until it has caught up with a leader.
     Abstaining,
     /// The leader started to send a snapshot.

@@ -1,11 +1,13 @@
 //! The configuration that a node is opened with.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::proto::etcdserverpb as pb;
 use crate::types::{ClusterId, NodeId, Revision};
+use crate::value_disk::ValueDisk;
 
 /// The ID, name and peer URLs of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -89,6 +91,9 @@ pub(crate) const PROPORTIONAL_SWEEP_SINCE: u64 = 6;
 
 /// The first cluster version that has the entries of a standby.
 pub(crate) const STANDBY_SINCE: u64 = 7;
+
+/// The first cluster version whose members may have value files.
+pub(crate) const VALUE_FILES_SINCE: u64 = 7;
 
 /// The first cluster version in which members exchange key-value hashes.
 pub(crate) const HASH_EXCHANGE_SINCE: u64 = 3;
@@ -185,6 +190,23 @@ pub struct NodeConfig {
     /// The approximate size of the records that one step compresses. A background job takes several times as much.
     #[serde(default)]
     pub compress_step_bytes: u64,
+
+    /// Once the store takes more memory than this, large values move to value files, and only the newest records, up
+    /// to a quarter of this, keep theirs in memory. With `None`, no value moves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value_budget_bytes: Option<u64>,
+    /// Shorter values stay in memory.
+    #[serde(default = "value_file_value_bytes_min")]
+    pub value_file_value_bytes_min: usize,
+    /// The approximate size of a value file. A member holds up to four in memory while it writes and collects them.
+    #[serde(default = "value_file_bytes")]
+    pub value_file_bytes: u64,
+    /// The rate at which the scrub reads value files.
+    #[serde(default = "value_scrub_bytes_per_s")]
+    pub value_scrub_bytes_per_s: u64,
+    /// How reads outside a step get the values in those files. Without it, they fail.
+    #[serde(skip)]
+    pub value_disk: Option<Arc<dyn ValueDisk>>,
 
     /// The number of threads on which the driver runs [`crate::Outputs::jobs`]. With 0, the node does that work in its
     /// steps.
@@ -288,6 +310,21 @@ fn wal_terms_ahead() -> u64 {
     16
 }
 
+/// Returns the default of [`NodeConfig::value_file_value_bytes_min`].
+fn value_file_value_bytes_min() -> usize {
+    1 << 10
+}
+
+/// Returns the default of [`NodeConfig::value_file_bytes`].
+fn value_file_bytes() -> u64 {
+    32 << 20
+}
+
+/// Returns the default of [`NodeConfig::value_scrub_bytes_per_s`]. A pass over 30 GB takes eight hours.
+fn value_scrub_bytes_per_s() -> u64 {
+    1 << 20
+}
+
 /// Returns the default of [`NodeConfig::scan_keys_max`]. Scanning that many keys takes less than a heartbeat interval.
 fn scan_keys_max() -> u64 {
     1_000_000
@@ -353,6 +390,11 @@ impl NodeConfig {
             compress_value_bytes_min: 1 << 10,
             compress_hot_bytes: 16 << 20,
             compress_step_bytes: 128 << 10,
+            value_budget_bytes: None,
+            value_file_value_bytes_min: value_file_value_bytes_min(),
+            value_file_bytes: value_file_bytes(),
+            value_scrub_bytes_per_s: value_scrub_bytes_per_s(),
+            value_disk: None,
             background_threads: 0,
             batches_calls: false,
             append_bytes_max: 1 << 20,
@@ -387,6 +429,17 @@ impl NodeConfig {
             watch_fragment_bytes: REQUEST_BYTES_MAX + (512 << 10),
             watch_slice_events: SLICE_EVENTS,
             watch_progress_interval: Duration::from_secs(600),
+        }
+    }
+
+    /// Takes the settings of value files from `other`.
+    pub(crate) fn with_value_files_of(self, other: &NodeConfig) -> NodeConfig {
+        NodeConfig {
+            value_budget_bytes: other.value_budget_bytes,
+            value_file_value_bytes_min: other.value_file_value_bytes_min,
+            value_file_bytes: other.value_file_bytes,
+            value_disk: other.value_disk.clone(),
+            ..self
         }
     }
 

@@ -16,7 +16,7 @@ use crate::job::Job;
 use crate::log::{ConfState, Entry};
 use crate::mark::Mark;
 use crate::proto::etcdserverpb::ResponseHeader;
-use crate::state_machine::{StoreView, hash};
+use crate::state_machine::{StoreView, Unreadable, hash};
 use crate::types::{CallId, DiskOp, HashId, LeaseId, LogIndex, NodeId, Revision, StreamId, Term};
 use crate::watch_message::WatchMessage;
 
@@ -261,6 +261,18 @@ impl HaltReason {
             DiskError::Io(error) => error.clone(),
         };
         HaltReason::Disk { what, error }
+    }
+}
+
+impl From<Box<Unreadable>> for HaltReason {
+    fn from(value: Box<Unreadable>) -> HaltReason {
+        let what = format!(
+            "the value of key \"{}\" at revision {}: {}",
+            value.key.escape_ascii(),
+            value.at.revision,
+            value.why
+        );
+        HaltReason::Damaged { file: value.file_name(), offset: value.offset.into(), what }
     }
 }
 

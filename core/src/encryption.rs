@@ -231,6 +231,11 @@ impl WriteKey {
         let tag = self.cipher.seal(at, associated, &mut out[start..]);
         out.extend_from_slice(&tag);
     }
+
+    /// Ends the writing, and returns the envelope and the key that reads what was written.
+    pub(crate) fn finish(self) -> (Vec<u8>, ReadKey) {
+        (self.envelope, ReadKey { master: self.master, cipher: self.cipher })
+    }
 }
 
 /// A data key that was unwrapped from a file.

@@ -6,7 +6,7 @@ use crate::contract::{Caller, Request};
 use crate::encryption::MasterKey;
 use crate::proto::etcdserverpb::WatchRequest;
 use crate::time::Instant;
-use crate::types::{CallId, DiskOp, HashId, JobId, NodeId, StreamId};
+use crate::types::{CallId, DiskOp, HashId, JobId, NodeId, Revision, StreamId};
 
 /// One event that the driver delivers to a node.
 #[derive(Clone, Debug)]
@@ -86,6 +86,13 @@ pub enum Input {
     },
     /// The driver has measured the member's memory. A member that never gets this input raises no NOMEMORY alarm.
     Memory(MemoryUse),
+    /// A value could not be read outside a step ([`crate::value_disk::ValueReader::report`]), and needs a repair.
+    Unreadable {
+        /// The revision that wrote the value.
+        revision: Revision,
+        /// The index of the write within that revision.
+        sub: u32,
+    },
     /// The active master key has changed; `None` turns encryption off. The node must have been opened with a keyring
     /// ([`crate::Node::open_encrypted`]). It ignores this input while it is loading.
     ActiveKey(Option<MasterKey>),

@@ -72,6 +72,8 @@ pub mod state_machine;
 pub mod testing;
 pub mod time;
 pub mod types;
+pub mod value_disk;
+mod values;
 #[doc(hidden)]
 pub mod voters;
 #[doc(hidden)]

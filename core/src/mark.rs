@@ -237,5 +237,25 @@ marks! {
         Stranded = "failover: a member was stranded",
         /// A leader started a transfer to a voter with a higher priority.
         PriorityTransfer = "failover: a transfer to a higher priority",
+        /// Values moved from memory into a new value file.
+        ValueFileWritten = "values: a file was written",
+        /// A member wrote a value file while it loaded a checkpoint or a snapshot, or replayed its WAL.
+        ValueFileWrittenWhileLoading = "values: a file was written while loading",
+        /// The values that were still in use in one or more value files moved into a new one.
+        ValueFilesCollected = "values: files were collected",
+        /// A value file did not fit on the disk.
+        ValueFileDenied = "values: a file did not fit",
+        /// Apply paused, because values were written faster than they moved to disk.
+        ApplyWaitsForValueFile = "values: apply waits for a file",
+        /// An entry needed values that were on disk.
+        ValuesPrefetched = "values: fetched for an entry",
+        /// A value was found to be damaged.
+        ValueDamaged = "values: damage was found",
+        /// A damaged value was replaced by a peer's.
+        ValueRepaired = "values: repaired from a peer",
+        /// A sole member refused a write that needs a damaged value.
+        WriteNeedsDamagedValue = "values: a write was refused",
+        /// An entry needed a damaged value that the peers had compacted, so the member began to rebuild from them.
+        ValueLost = "values: the peers had compacted a damaged value",
     }
 }

@@ -186,6 +186,8 @@ pub fn kind(body: &Body) -> &'static str {
         Body::Hello(_) => "hello",
         Body::HashRequest(_) => "hash-request",
         Body::HashReply(_) => "hash-reply",
+        Body::ValueFetch(_) => "value-fetch",
+        Body::ValueReply(_) => "value-reply",
     }
 }
 

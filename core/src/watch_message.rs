@@ -10,7 +10,7 @@ use prost::encoding::{self, DecodeContext, WireType};
 use crate::parts::Parts;
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::proto::mvccpb::Event;
-use crate::state_machine::Record;
+use crate::state_machine::{Record, StoreView, Unreadable};
 use crate::types::Revision;
 
 /// The field number of `WatchResponse::events`. It is the highest, so events can be appended to the other encoded
@@ -74,6 +74,34 @@ impl SharedEvent {
     /// Returns the event. The first call may decompress its values.
     pub fn event(&self) -> &Event {
         self.inner.event.get_or_init(|| Box::new(self.inner.read_event()))
+    }
+
+    /// Returns the records whose values are on disk.
+    fn records_on_disk(&self) -> impl Iterator<Item = &Record> {
+        let records = self.inner.records.iter().flat_map(|(record, previous)| std::iter::once(record).chain(previous));
+        records.filter(|record| record.is_on_disk())
+    }
+
+    /// Returns whether encoding the event may block on the disk. It then needs [`SharedEvent::load`] first.
+    pub fn reads_disk(&self) -> bool {
+        self.records_on_disk().next().is_some()
+    }
+
+    /// Reads the event's values from the disk. It can be encoded without the disk for as long as the result is kept.
+    /// If the `current` view has repaired or moved a value that cannot be read, it is taken from there.
+    ///
+    /// # Errors
+    /// Fails if a value cannot be read. The event must not be skipped: try again, or end the stream.
+    #[doc(hidden)]
+    pub fn load(&self, current: &StoreView) -> Result<Vec<Bytes>, Box<Unreadable>> {
+        let load = |record: &Record| {
+            record.load().or_else(|error| {
+                let newer = current.store.mvcc.history.get(record.at()).filter(|it| !it.is_same(record));
+                let newer = newer.filter(|newer| newer.digest() == record.digest()).ok_or(error)?;
+                Ok(Some(record.hold(newer.try_value()?.into_owned())))
+            })
+        };
+        self.records_on_disk().filter_map(|record| load(record).transpose()).collect()
     }
 
     /// Returns the event's revision, without reading its values.
@@ -174,6 +202,19 @@ impl WatchMessage {
             remaining_bytes -= piece.len();
             (piece.len() > 0).then(|| piece.finish())
         })
+    }
+
+    /// Splits off what makes the next piece of [`WatchMessage::into_parts`]. The encodings of the two messages, one
+    /// after the other, are that of the whole.
+    #[doc(hidden)]
+    pub fn split_piece(&mut self, bytes_max: usize) -> WatchMessage {
+        let mut len = self.head.encoded_len();
+        let fits = |event: &&SharedEvent| {
+            len += event.field_len;
+            len == event.field_len || len <= bytes_max
+        };
+        let count = self.events.iter().take_while(fits).count();
+        WatchMessage { head: std::mem::take(&mut self.head), events: self.events.drain(..count).collect() }
     }
 
     /// Passes the response to `send`, split at event boundaries into fragments shorter than `bytes_max` where

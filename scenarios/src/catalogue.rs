@@ -81,6 +81,7 @@ embedded! {
     "interrupted-changes"
     "interrupted-snapshots"
     "small-members"
+    "large-stores"
     "full-disk"
     "late-clocks"
     "partial-partitions"

@@ -135,6 +135,7 @@ pub fn input(input: &Input, members: &Members) -> String {
         Input::JobDone { id } => format!("background job {id} is done"),
         Input::Hashed { id, hash } => format!("hash {id} is {hash:08x}"),
         Input::ActiveKey(Some(key)) => format!("gets the encryption key {}", key.id()),
+        Input::Unreadable { revision, sub } => format!("learns that the value at {revision}.{sub} cannot be read"),
         Input::ActiveKey(None) => "turns encryption off".into(),
         Input::Memory(memory) => format!("uses {} of {} bytes of memory", memory.used_bytes, memory.limit_bytes),
         Input::HandOn => "is to lead no longer".into(),

@@ -114,6 +114,6 @@ pub enum Outcome {
 /// `Unavailable` (contract, section 2), `DeadlineExceeded`, `Cancelled` and `Internal`, except for "unhealthy cluster"
 /// and a stranded member's refusal.
 pub fn says_nothing_was_done(status: Status) -> bool {
-    matches!(status, Status::Unhealthy | Status::NotForwarded)
+    matches!(status, Status::Unhealthy | Status::NotForwarded | Status::ValueUnreadable)
         || !matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Internal)
 }

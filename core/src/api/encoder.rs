@@ -10,8 +10,8 @@ use prost::encoding::{encoded_len_varint, int64, key_len};
 use crate::parts::{Parts, write_prefix};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::mvccpb;
-use crate::state_machine::Record;
 use crate::state_machine::range::{Fields, Selection};
+use crate::state_machine::{ReadError, Record, Unreadable};
 
 /// A protobuf message whose exact length is known before it is encoded. The bytes are those that prost would produce.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +19,8 @@ pub struct Encoder {
     segments: VecDeque<Segment>,
     remaining_bytes: usize,
     indivisible_bytes: usize,
+    reads_disk: bool,
+    is_of_write: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -44,7 +46,13 @@ impl Encoder {
 
     fn encoded(bytes: Vec<u8>) -> Encoder {
         let len = bytes.len();
-        Encoder { segments: [Segment::Encoded(bytes)].into(), remaining_bytes: len, indivisible_bytes: len }
+        let segments = [Segment::Encoded(bytes)].into();
+        Encoder { segments, remaining_bytes: len, indivisible_bytes: len, reads_disk: false, is_of_write: false }
+    }
+
+    /// Says whether this is the response to a write that has been applied.
+    pub(super) fn of_write(self, is_of_write: bool) -> Encoder {
+        Encoder { is_of_write, ..self }
     }
 
     /// Creates the field `tag` with a `KeyValue` for each record.
@@ -53,6 +61,7 @@ impl Encoder {
         for record in &records {
             let len = field_len(tag, KeyValue::new(record, fields).len);
             encoder.remaining_bytes += len;
+            encoder.reads_disk |= fields.has_value && record.is_on_disk();
             encoder.indivisible_bytes = encoder.indivisible_bytes.max(len);
         }
         encoder.segments.push_back(Segment::KeyValues(KeyValues { tag, fields, records: records.into_iter() }));
@@ -71,6 +80,7 @@ impl Encoder {
     pub(super) fn then(mut self, mut next: Encoder) -> Encoder {
         self.segments.append(&mut next.segments);
         self.remaining_bytes += next.remaining_bytes;
+        self.reads_disk |= next.reads_disk;
         self.indivisible_bytes = self.indivisible_bytes.max(next.indivisible_bytes);
         self
     }
@@ -85,6 +95,11 @@ impl Encoder {
     /// Returns the number of bytes that are still to be encoded.
     pub fn remaining_bytes(&self) -> usize {
         self.remaining_bytes
+    }
+
+    /// Returns whether encoding may block on the disk, and fail. Only [`Encoder::try_next_parts`] is safe then.
+    pub fn reads_disk(&self) -> bool {
+        self.reads_disk
     }
 
     /// Returns the length of the longest part that is never split between pieces.
@@ -107,7 +122,9 @@ impl Encoder {
             match segment {
                 Segment::Encoded(bytes) => out.extend_from_slice(bytes),
                 Segment::KeyValues(KeyValues { tag, fields, records }) => {
-                    records.as_slice().iter().for_each(|record| KeyValue::new(record, *fields).write(*tag, out));
+                    for record in records.as_slice() {
+                        KeyValue::new(record, *fields).write(*tag, out).expect("the value is readable");
+                    }
                 }
             }
         }
@@ -121,6 +138,19 @@ impl Encoder {
 
     /// Like [`Encoder::next_piece`], as [`Parts`] that share the long values.
     pub fn next_parts(&mut self, bytes_max: usize) -> Vec<Bytes> {
+        self.try_next_parts(bytes_max).expect("the values are readable")
+    }
+
+    /// Like [`Encoder::next_parts`], for an encoder that [reads the disk](Encoder::reads_disk).
+    ///
+    /// # Errors
+    /// Fails if a value cannot be read. The encoder must not be used after that.
+    pub fn try_next_parts(&mut self, bytes_max: usize) -> Result<Vec<Bytes>, ReadError> {
+        let parts = self.encode(bytes_max).map_err(ReadError::from);
+        parts.map_err(|error| if self.is_of_write { error.after_write() } else { error })
+    }
+
+    fn encode(&mut self, bytes_max: usize) -> Result<Vec<Bytes>, Box<Unreadable>> {
         let mut piece = Parts::of_piece(bytes_max);
         piece.open.reserve_exact(bytes_max.min(self.remaining_bytes));
         let fits = |piece: &Parts, len: usize| piece.len() == 0 || piece.len() + len <= bytes_max;
@@ -135,9 +165,9 @@ impl Encoder {
                             break 'full;
                         }
                         if piece.is_long(key_value.value_len) {
-                            piece.nested(*tag, [key_value.to_message()]);
+                            piece.nested(*tag, [key_value.to_message()?]);
                         } else {
-                            key_value.write(*tag, &mut piece.open);
+                            key_value.write(*tag, &mut piece.open)?;
                         }
                         records.next();
                     }
@@ -146,7 +176,7 @@ impl Encoder {
             self.segments.pop_front();
         }
         self.remaining_bytes -= piece.len();
-        piece.finish()
+        Ok(piece.finish())
     }
 }
 
@@ -175,22 +205,23 @@ impl KeyValue<'_> {
         KeyValue { record, numbers, value_len, len }
     }
 
-    fn to_message(&self) -> mvccpb::KeyValue {
+    fn to_message(&self) -> Result<mvccpb::KeyValue, Box<Unreadable>> {
         let [create_revision, mod_revision, version, lease] = self.numbers;
-        mvccpb::KeyValue { create_revision, mod_revision, version, lease, ..self.record.to_key_value() }
+        Ok(mvccpb::KeyValue { create_revision, mod_revision, version, lease, ..self.record.try_key_value()? })
     }
 
-    fn write(&self, tag: u32, out: &mut Vec<u8>) {
+    fn write(&self, tag: u32, out: &mut Vec<u8>) -> Result<(), Box<Unreadable>> {
         write_prefix(tag, self.len, out);
         write_bytes(KEY_TAG, self.record.key(), out);
         for (tag, number) in NUMBER_TAGS.into_iter().zip(self.numbers) {
             if tag == LEASE_TAG && self.value_len > 0 {
-                write_bytes(VALUE_TAG, &self.record.value(), out);
+                write_bytes(VALUE_TAG, &self.record.try_value()?, out);
             }
             if number != 0 {
                 int64::encode(tag, &number, out);
             }
         }
+        Ok(())
     }
 }
 

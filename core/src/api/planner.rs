@@ -16,13 +16,14 @@ use crate::state_machine::mvcc::ReadAt;
 use crate::state_machine::range::{self, Fields, Selection, value_cost};
 use crate::state_machine::store::{Store, header};
 use crate::state_machine::txn::decide;
-use crate::state_machine::{Asker, Put, Record, StoreView};
+use crate::state_machine::{Asker, Put, ReadError, Record, StoreView};
 use crate::types::Revision;
 
 /// A `Range`, `Txn` or `DeleteRange` whose response is being planned.
 #[derive(Debug)]
 pub struct Planner {
     request_bytes: usize,
+    is_of_write: bool,
     /// The store to read. A transaction that writes is executed on a private copy.
     store: Arc<Store>,
     /// The logical size of the view. The private copy grows by the records that only it holds.
@@ -97,6 +98,7 @@ impl Planner {
     /// # Panics
     /// Panics unless the request is a `Range`, `Txn` or `DeleteRange`.
     pub fn new(view: StoreView, request: ReadRequest, header: pb::ResponseHeader) -> Planner {
+        let is_of_write = super::read::is_of_write(&request);
         let op = match request {
             ReadRequest::Range(range) => Op::RequestRange(range),
             ReadRequest::Txn(txn) => Op::RequestTxn(txn),
@@ -105,6 +107,7 @@ impl Planner {
         };
         Planner {
             request_bytes: op.encoded_len(),
+            is_of_write,
             shared_bytes: view.logical_bytes().0,
             store: view.store,
             header,
@@ -131,7 +134,20 @@ impl Planner {
     ///
     /// # Errors
     /// Fails as [`super::read::execute`] does.
-    pub fn advance(mut self, mut effort: Effort) -> Result<Progress, Status> {
+    pub fn advance(self, effort: Effort) -> Result<Progress, Status> {
+        self.try_advance(effort).map_err(|error| error.status())
+    }
+
+    /// Like [`Planner::advance`], with an error that names the value that cannot be read.
+    ///
+    /// # Errors
+    /// Fails as [`super::read::try_execute`] does.
+    pub fn try_advance(self, effort: Effort) -> Result<Progress, ReadError> {
+        let is_of_write = self.is_of_write;
+        self.take_steps(effort).map_err(|error| if is_of_write { error.after_write() } else { error })
+    }
+
+    fn take_steps(mut self, mut effort: Effort) -> Result<Progress, ReadError> {
         let mut has_advanced = false;
         loop {
             if let Step::Op(op) = &self.steps[0] {
@@ -142,7 +158,9 @@ impl Planner {
                 }
             }
             let Some((tag, response)) = self.step()? else { continue };
-            let Some(earlier) = self.open.pop() else { return Ok(Progress::Done(response, self.totals)) };
+            let Some(earlier) = self.open.pop() else {
+                return Ok(Progress::Done(response.of_write(self.is_of_write), self.totals));
+            };
             self.open.push(earlier.then(response.nested(tag).nested(3)));
         }
     }
@@ -191,7 +209,7 @@ impl Planner {
     }
 
     /// Takes the next step. If that completes a response, returns it with its tag in a `ResponseOp`.
-    fn step(&mut self) -> Result<Option<(u32, Encoder)>, Status> {
+    fn step(&mut self) -> Result<Option<(u32, Encoder)>, ReadError> {
         Ok(match self.steps.pop_front().expect("the last step completes the response") {
             Step::Op(Op::RequestRange(request)) => {
                 let selection = self.select(&request)?;
@@ -202,7 +220,7 @@ impl Planner {
                 Some((1, Encoder::range(self.header(0), selection)))
             }
             Step::Op(Op::RequestPut(put)) => {
-                let previous = Arc::make_mut(&mut self.store).put(&Put::from(&put), Asker::Waits);
+                let previous = Arc::make_mut(&mut self.store).try_put(&Put::from(&put), Asker::Waits)?;
                 let head = Encoder::of(&pb::PutResponse { header: self.header(0), prev_kv: None });
                 Some((2, head.then(Encoder::key_values(2, Vec::from_iter(previous), Fields::ALL))))
             }
@@ -238,7 +256,7 @@ impl Planner {
         self.steps.push_back(Step::EndTxn { succeeded });
     }
 
-    fn delete(&mut self, delete: &pb::DeleteRangeRequest) -> Result<Encoder, Status> {
+    fn delete(&mut self, delete: &pb::DeleteRangeRequest) -> Result<Encoder, ReadError> {
         let previous = pb::RangeRequest { count_only: !delete.prev_kv, ..keys_of(delete) };
         let Selection { records, count: deleted, .. } = self.select(&previous)?;
         self.totals.deleted += deleted.unsigned_abs();
@@ -246,13 +264,13 @@ impl Planner {
         let header = if self.open.is_empty() {
             self.header(i64::from(deleted > 0))
         } else {
-            Arc::make_mut(&mut self.store).delete_range(delete, Asker::IsElsewhere).header
+            Arc::make_mut(&mut self.store).delete_range(delete).header
         };
         let head = Encoder::of(&pb::DeleteRangeResponse { header, deleted, prev_kvs: Vec::new() });
         Ok(head.then(Encoder::key_values(3, records, Fields::ALL)))
     }
 
-    fn select(&mut self, request: &pb::RangeRequest) -> Result<Selection<Record>, Status> {
+    fn select(&mut self, request: &pb::RangeRequest) -> Result<Selection<Record>, ReadError> {
         let selection = range::select(&self.store.mvcc, request)?.detach();
         let bytes = |record: &Record| record.key().len() + if request.keys_only { 0 } else { record.value_len() };
         self.totals.keys += selection.records.len();

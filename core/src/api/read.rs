@@ -10,7 +10,7 @@ use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::state_machine::store::Store;
 use crate::state_machine::txn::{self as transaction, read_txn};
-use crate::state_machine::{Asker, StoreView, hash, range};
+use crate::state_machine::{Asker, ReadError, StoreView, hash, range};
 use crate::time::Instant;
 use crate::types::LeaseId;
 
@@ -97,7 +97,28 @@ pub(crate) fn role_list(_: pb::AuthRoleListRequest) -> Reading {
 ///
 /// A transaction that writes is executed on a private copy of the view, only to compute its response. The node hands
 /// one over, with the view from before its entry, after it has applied the writes and skipped the range operations.
+///
+/// If the view has value files, this may block on the disk.
 pub fn execute(view: &StoreView, request: &ReadRequest, header: pb::ResponseHeader) -> Result<Response, Status> {
+    try_execute(view, request, header).map_err(|error| error.status())
+}
+
+/// Returns whether `request` computes the response to a write that has been applied.
+#[doc(hidden)]
+pub fn is_of_write(request: &ReadRequest) -> bool {
+    match request {
+        ReadRequest::Txn(txn) => !validate::is_read_only(txn),
+        other => matches!(other, ReadRequest::DeleteRange(_)),
+    }
+}
+
+/// Like [`execute`], with an error that names the value that cannot be read.
+#[doc(hidden)]
+pub fn try_execute(view: &StoreView, request: &ReadRequest, header: pb::ResponseHeader) -> Result<Response, ReadError> {
+    respond(view, request, header).map_err(|error| if is_of_write(request) { error.after_write() } else { error })
+}
+
+fn respond(view: &StoreView, request: &ReadRequest, header: pb::ResponseHeader) -> Result<Response, ReadError> {
     let with_revision = Some(pb::ResponseHeader { revision: view.revision(), ..header });
     match request {
         ReadRequest::Range(request) => {
@@ -173,7 +194,7 @@ fn deletion(
     view: &StoreView,
     request: &pb::DeleteRangeRequest,
     header: pb::ResponseHeader,
-) -> Result<pb::DeleteRangeResponse, Status> {
+) -> Result<pb::DeleteRangeResponse, ReadError> {
     let keys =
         pb::RangeRequest { key: request.key.clone(), range_end: request.range_end.clone(), ..Default::default() };
     let pb::RangeResponse { kvs: prev_kvs, count: deleted, .. } = range::range(&view.store.mvcc, &keys)?;

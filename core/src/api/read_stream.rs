@@ -3,11 +3,10 @@
 use bytes::Bytes;
 
 use super::encoder::Encoder;
-use crate::contract::Status;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::state_machine::range::{Selection, cost, count, select, select_uncounted};
-use crate::state_machine::{Record, StoreView};
+use crate::state_machine::{ReadError, Record, StoreView};
 
 /// The number of keys in the first chunk.
 const FIRST_CHUNK_KEYS: usize = 10;
@@ -64,11 +63,11 @@ impl RangeChunks {
     }
 
     /// Returns the next chunk as the encoder of a `RangeStreamResponse`, or `None` after the last chunk or an error. It
-    /// reads no values.
+    /// reads no values, except to sort by them.
     ///
     /// # Errors
-    /// Fails if the revision is compacted or does not exist yet.
-    pub fn next_encoder(&mut self) -> Option<Result<Encoder, Status>> {
+    /// Fails if the revision is compacted or does not exist yet, or if such a value cannot be read.
+    pub fn next_encoder(&mut self) -> Option<Result<Encoder, ReadError>> {
         Some(self.select()?.map(|chunk| {
             let encoder = Encoder::range(self.header(), chunk);
             self.fit(encoder.remaining_bytes());
@@ -94,7 +93,7 @@ impl RangeChunks {
         self.is_over.then(|| pb::ResponseHeader { revision: self.view.revision(), ..self.header })
     }
 
-    fn select(&mut self) -> Option<Result<Selection<Record>, Status>> {
+    fn select(&mut self) -> Option<Result<Selection<Record>, ReadError>> {
         if self.is_over {
             return None;
         }
@@ -104,7 +103,7 @@ impl RangeChunks {
         Some(chunk)
     }
 
-    fn some_sorted(&mut self) -> Result<Selection<Record>, Status> {
+    fn some_sorted(&mut self) -> Result<Selection<Record>, ReadError> {
         let rest = match &mut self.sorted {
             Some(rest) => rest,
             none => {
@@ -120,7 +119,7 @@ impl RangeChunks {
         Ok(Selection { scanned: records.len(), records, fields: rest.fields, more, count })
     }
 
-    fn some_keys(&mut self) -> Result<Selection<Record>, Status> {
+    fn some_keys(&mut self) -> Result<Selection<Record>, ReadError> {
         let mvcc = &self.view.store.mvcc;
         let left = if self.request.limit > 0 { self.request.limit - self.returned_keys } else { i64::MAX };
         let keys_max = self.chunk_keys.min(usize::try_from(left).unwrap_or(usize::MAX));

@@ -4,7 +4,7 @@ use prost::Message;
 
 use super::*;
 use crate::api::read::execute;
-use crate::contract::{ReadRequest, Response};
+use crate::contract::{ReadRequest, Response, Status};
 use crate::proto::mvccpb::KeyValue;
 use crate::state_machine::{Command, StateMachine};
 
@@ -28,7 +28,7 @@ fn all(limit: i64) -> pb::RangeRequest {
 fn chunks(view: &StoreView, request: &pb::RangeRequest, chunk_bytes: usize) -> Vec<pb::RangeResponse> {
     let header = pb::ResponseHeader { member_id: 7, ..Default::default() };
     let mut chunks = RangeChunks::new(view.clone(), request.clone(), header, chunk_bytes);
-    let decode = |encoder: Result<Encoder, Status>| {
+    let decode = |encoder: Result<Encoder, ReadError>| {
         let encoded = encoder.expect("readable").next_piece(usize::MAX);
         let response = pb::RangeStreamResponse::decode(&encoded[..]).expect("a message");
         assert_eq!(encoded, response.encode_to_vec());
@@ -94,7 +94,7 @@ fn an_unreadable_revision_fails_the_stream_once() {
     let view = view(3);
     let request = pb::RangeRequest { revision: 50, ..all(0) };
     let mut chunks = RangeChunks::new(view, request, pb::ResponseHeader::default(), 100);
-    assert_eq!(chunks.next_encoder().and_then(Result::err), Some(Status::FutureRevision));
+    assert_eq!(chunks.next_encoder().and_then(Result::err), Some(Status::FutureRevision.into()));
     assert!(chunks.next_encoder().is_none());
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::restore::{REGRANTED_TTL_S, RestoreError, RestoreWarning, Restored, Revisions, beginning, mvcc_scalars};
+use super::value_files::{may_restore_to_files, spool_restored};
 use crate::config::NodeConfig;
 use crate::key_range::KeyRange;
 use crate::snapshot::Assembly;
@@ -13,7 +14,7 @@ use crate::state_machine::auth::{Auth, Role, User};
 use crate::state_machine::members::Members;
 use crate::state_machine::mvcc::{Mvcc, ReadAt};
 use crate::state_machine::store::Store;
-use crate::state_machine::{Compressor, LeaseTime, StateMachine, StoreView};
+use crate::state_machine::{Compressor, Contents, LeaseTime, StateMachine, StoreView};
 use crate::types::{LeaseId, LogIndex, Revision};
 
 const INVALID: RestoreError = RestoreError::Damaged("invalid state");
@@ -61,7 +62,9 @@ pub fn restore_revision_from(
     let (newest, compacted, sweep_next) = mvcc_scalars(revision, (finished, source.compacted()), revisions)?;
     let auth = without_tokens(view.auth()).ok_or(INVALID)?;
     let compresses = !config.holds_version && config.compresses_at(config.version);
-    if !is_rewound && (compresses || !source.history.has_compressed()) {
+    let may_keep_forms =
+        (compresses || !source.history.has_compressed()) && (may_restore_to_files(config) || !view.has_value_files());
+    if !is_rewound && may_keep_forms {
         let mut mvcc = source.clone();
         mvcc.set_scalars(newest, compacted, sweep_next);
         let mut state = sharing_records(&view, mvcc, auth, config)?;
@@ -70,6 +73,7 @@ pub fn restore_revision_from(
             let cold_bytes = state.as_view().unexamined_bytes().saturating_sub(config.compress_hot_bytes);
             state.compress(&mut Compressor::new(config.compress_value_bytes_min), cold_bytes);
         }
+        spool_restored(config, state.store_mut())?;
         return Ok(Restored { state, warnings: Vec::new() });
     }
     let mut leases: BTreeMap<LeaseId, LeaseTime> = view.leases_after(None).collect();
@@ -81,8 +85,7 @@ pub fn restore_revision_from(
         true
     });
     let mvcc = Mvcc::with_scalars(newest, compacted, sweep_next);
-    let mut assembly =
-        Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc, auth).compressing(config);
+    let mut assembly = Assembly::begin(config, beginning(config), mvcc, auth);
     for (LeaseId(id), time) in &leases {
         assembly.lease(*id, time.ttl_s, time.remaining_s).ok_or(INVALID)?;
     }
@@ -91,7 +94,9 @@ pub fn restore_revision_from(
         let records = view.store.mvcc.records_after(after).take_while(|record| record.at().revision <= revision);
         let mut last = None;
         for record in records.take(RECORDS_PER_RELEASE) {
-            record.with_contents(|contents| assembly.record(contents)).ok_or(INVALID)?;
+            let value = record.try_value().map_err(|value| RestoreError::Disk(format!("cannot read {value}")))?;
+            assembly.record(&Contents { value: &value, ..record.stored_contents() }).ok_or(INVALID)?;
+            spool_restored(config, assembly.store_mut())?;
             last = Some(record.at());
         }
         let Some(last) = last else { break };

@@ -3,14 +3,16 @@
 //! The WAL and checkpoints are read by the code that a member uses at startup. To find out whether a member would start
 //! from them, call [`crate::Node::try_open`].
 
+use super::value_files::{spool_failed, spool_state};
 use crate::config::NodeConfig;
 use crate::effect::HaltReason;
 use crate::encryption::Keyring;
 use crate::input::Listing;
 use crate::log::SnapshotMeta;
 use crate::snapshot::{CheckpointLoader, SnapshotError, SnapshotLoader, check_cluster, parse_checkpoint_name};
-use crate::state_machine::{Asker, Command, Compressor, StateMachine, StoreView};
+use crate::state_machine::{Command, Compressor, StateMachine, StoreView};
 use crate::types::{ClusterId, LogIndex, NodeId, Revision, Term};
+use crate::values::spool::spool;
 use crate::wal::{CutTail, EntryReader, ReadFile, Recovery, Salvaged, WAL_DIR, WalConfig, read_failed, salvage};
 
 /// How much of a checkpoint is read at once.
@@ -104,7 +106,7 @@ pub fn inspect_revision(
     read: ReadFile<'_>,
     revision: Option<Revision>,
 ) -> Inspected {
-    inspect_with(listing, keyring, read, revision, false)
+    inspect_with(&placeholder_config(), listing, keyring, read, revision, false)
 }
 
 /// Like [`inspect_revision`], in about the memory of a running member. The entries in [`Inspected::log`] have no data,
@@ -116,19 +118,36 @@ pub fn inspect_outline(
     read: ReadFile<'_>,
     revision: Option<Revision>,
 ) -> Inspected {
-    inspect_with(listing, keyring, read, revision, true)
+    inspect_within(&placeholder_config(), listing, keyring, read, revision)
+}
+
+/// Like [`inspect_outline`], with the budget and the access to value files of `config`. Without that access, replay
+/// stops at an entry that needs a value on disk, and the resulting view cannot read such values.
+#[doc(hidden)]
+pub fn inspect_within(
+    config: &NodeConfig,
+    listing: &Listing,
+    keyring: &Keyring,
+    read: ReadFile<'_>,
+    revision: Option<Revision>,
+) -> Inspected {
+    inspect_with(&placeholder_config().with_value_files_of(config), listing, keyring, read, revision, true)
+}
+
+/// Recovery uses its IDs only for an empty directory.
+fn placeholder_config() -> NodeConfig {
+    NodeConfig::with_etcd_defaults(ClusterId(0), NodeId(0), Vec::new(), 0)
 }
 
 fn inspect_with(
+    config: &NodeConfig,
     listing: &Listing,
     keyring: &Keyring,
     read: ReadFile<'_>,
     revision: Option<Revision>,
     wants_outline: bool,
 ) -> Inspected {
-    // Placeholder IDs: recovery uses them only for an empty directory.
-    let config = NodeConfig::with_etcd_defaults(ClusterId(0), NodeId(0), Vec::new(), 0);
-    let wal = || WalConfig::with_keyring(&config, keyring);
+    let wal = || WalConfig::with_keyring(config, keyring);
     let recover = if wants_outline { Recovery::read_outline } else { Recovery::read };
     let (recovered, damage) = match recover(wal(), listing, read) {
         Ok(recovered) => {
@@ -150,7 +169,7 @@ fn inspect_with(
         let Some((term, index)) = parse_checkpoint_name(file) else { continue };
         // A damaged WAL may have another cluster's ID, so do not check the checkpoint against it.
         let cluster_id = log.owner.filter(|_| damage.is_none()).map(|(_, cluster_id)| cluster_id);
-        let loaded = load((file, *size_bytes), cluster_id, keyring, read);
+        let loaded = load((file, *size_bytes), cluster_id, config, keyring, read);
         let damage = loaded.as_ref().err().cloned();
         checkpoints.push(CheckpointFile { file: file.clone(), size_bytes: *size_bytes, index, term, damage });
         base = loaded.ok().into_iter().chain(base).max_by_key(rank);
@@ -180,7 +199,7 @@ fn inspect_with(
     let revision = revision.filter(|revision| *revision >= oldest_revision);
     let replay = |base| {
         let reader = (wants_outline && !is_salvaged).then(|| EntryReader::new(wal(), listing, read));
-        rebuild(base, &log, reader, revision, &config)
+        rebuild(base, &log, reader, revision, config)
     };
     let Rebuilt { newest, lineage, mut wanted, failure } = replay(base);
     if is_whole && revision.is_some_and(|revision| revision < checkpointed) {
@@ -221,10 +240,11 @@ pub(super) fn lost(cut: Option<&CutTail>, lost_until: Option<Term>) -> Option<Ha
 pub(super) fn load(
     (file, size_bytes): (&str, u64),
     cluster_id: Option<ClusterId>,
+    config: &NodeConfig,
     keyring: &Keyring,
     read: ReadFile<'_>,
 ) -> Result<(SnapshotMeta, StateMachine), HaltReason> {
-    let mut loader = CheckpointLoader::new(SnapshotLoader::new(), keyring);
+    let mut loader = CheckpointLoader::new(SnapshotLoader::for_tool(config), keyring);
     let mut offset = 0;
     while offset < size_bytes {
         let bytes = read(file, offset, READ_BYTES).map_err(|error| read_failed(file, error))?;
@@ -233,6 +253,9 @@ pub(super) fn load(
         }
         offset += bytes.len() as u64;
         loader.feed(&bytes).map_err(|error| error.in_file(file))?;
+        if let Some(store) = loader.store_to_place() {
+            spool(config, store).map_err(spool_failed)?;
+        }
     }
     let (meta, state) = loader.finish().map_err(|error| error.in_file(file))?;
     if parse_checkpoint_name(file) != Some((meta.term, meta.index)) {
@@ -250,7 +273,7 @@ struct Rebuilt {
     lineage: Lineage,
     /// The last state with the wanted revision, or the checkpoint's if that is later.
     wanted: Option<StoreView>,
-    /// Why an entry could not be read again, if the replay has stopped there.
+    /// Why an entry could not be read again or applied, if the replay has stopped there.
     failure: Option<HaltReason>,
 }
 
@@ -299,7 +322,11 @@ fn rebuild(
             unknown = Some(entry.index);
             break;
         };
-        state.apply_for(entry.index, &command, Asker::IsElsewhere);
+        let spooled = spool_state(config, &mut state);
+        if let Err(reason) = spooled.and_then(|()| Ok(state.apply_reading(entry.index, &command)?)) {
+            failure = Some(reason);
+            break;
+        }
         if reader.is_some() {
             compress_cold(&mut state, &mut compressor, config);
         }

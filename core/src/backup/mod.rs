@@ -16,6 +16,7 @@ mod source;
 mod survivor;
 #[cfg(test)]
 mod tests;
+mod value_files;
 mod write;
 
 use bytes::Bytes;
@@ -25,9 +26,9 @@ use serde_json::json;
 use crate::contract::STORAGE_VERSION;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::leasepb;
-use crate::state_machine::StoreView;
-use crate::state_machine::hash::store_record;
+use crate::state_machine::hash::{store_record, try_store_record};
 use crate::state_machine::record::Position;
+use crate::state_machine::{StoreView, Unreadable};
 use crate::types::{LeaseId, NodeId, Revision, Term};
 
 use self::bolt::{PAGE_BYTES, Shape, Tree};
@@ -42,13 +43,16 @@ pub use self::from_view::restore_revision_from;
 pub use self::from_view::{restore_revision, restore_view};
 pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect, inspect_revision};
 #[doc(hidden)]
-pub use self::inspect::{Lineage, inspect_outline};
+pub use self::inspect::{Lineage, inspect_outline, inspect_within};
 pub use self::read::ReadAt;
 pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore, restore_with_warnings};
 #[doc(hidden)]
 pub use self::seed::{seed_standby, users_of_backup};
 pub use self::source::{Source, is_unused_database, term_of_backup};
 pub use self::survivor::Survivor;
+pub(crate) use self::value_files::spool_state;
+#[doc(hidden)]
+pub use self::value_files::unreadable_values;
 pub use self::write::{Perform, write_member, write_member_after};
 #[doc(hidden)]
 pub use crate::state_machine::fork::{DifferingKey, Fork, KeyState};
@@ -128,7 +132,18 @@ impl BackupWriter {
     }
 
     /// Returns the next part of the file, or `None` at the end. Every part but the last has at least `about_bytes`.
+    ///
+    /// # Panics
+    /// Panics if a value on disk cannot be read.
     pub fn next_piece(&mut self, about_bytes: usize) -> Option<Bytes> {
+        self.try_next_piece(about_bytes).unwrap_or_else(|value| panic!("cannot read {value}"))
+    }
+
+    /// Like [`BackupWriter::next_piece`], for a state that may have value files.
+    ///
+    /// # Errors
+    /// Fails if a value cannot be read. The writer must not be used after that.
+    pub fn try_next_piece(&mut self, about_bytes: usize) -> Result<Option<Bytes>, Box<Unreadable>> {
         let mut piece = std::mem::take(&mut self.first);
         let mut records = self.view.store.mvcc.records_after(self.after);
         let mut stored = Vec::new();
@@ -136,7 +151,7 @@ impl BackupWriter {
             stored.clear();
             let mut ends = Vec::new();
             for record in records.by_ref().take(self.keys.elements_at(self.leaf)) {
-                let key_bytes = store_record(record, &mut stored);
+                let key_bytes = try_store_record(record, &mut stored)?;
                 let start = ends.last().map_or(0, |(_, end)| *end);
                 ends.push((start + key_bytes, stored.len()));
                 self.after = Some(record.at());
@@ -159,7 +174,7 @@ impl BackupWriter {
         if let Some(last) = self.after {
             self.view.release_through(last);
         }
-        (!piece.is_empty()).then(|| piece.into())
+        Ok((!piece.is_empty()).then(|| piece.into()))
     }
 }
 

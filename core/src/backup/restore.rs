@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::read::{ReadAt, Reader};
+use super::value_files::spool_restored;
 use crate::config::NodeConfig;
 use crate::log::{ConfState, SnapshotMeta};
 use crate::proto::{authpb, leasepb, mvccpb};
@@ -36,6 +37,8 @@ pub enum RestoreError {
     NoBackup,
     /// The file is a backup, but is corrupt.
     Damaged(&'static str),
+    /// A value file of the source cannot be read, or a temporary file cannot be written.
+    Disk(String),
 }
 
 impl fmt::Display for RestoreError {
@@ -43,6 +46,7 @@ impl fmt::Display for RestoreError {
         match self {
             RestoreError::NoBackup => f.write_str("not an etcd backup file"),
             RestoreError::Damaged(what) => write!(f, "the backup is damaged: {what}"),
+            RestoreError::Disk(what) => f.write_str(what),
         }
     }
 }
@@ -164,14 +168,12 @@ pub fn restore_with_warnings(
     let mut warnings = Vec::new();
     let mvcc = empty_mvcc(&file, revisions)?;
     let (auth, leases) = (users(&file, &mut warnings)?, leases(&file)?);
-    let assemble = |detached: &BTreeSet<Position>| -> Result<Assembly, RestoreError> {
-        let mut assembly =
-            Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc.clone(), auth.clone())
-                .compressing(config);
+    let assemble = |detached: &BTreeSet<Position>| -> Result<Assembly<'_>, RestoreError> {
+        let mut assembly = Assembly::begin(config, beginning(config), mvcc.clone(), auth.clone());
         for lease in &leases {
             assembly.lease(lease.id, lease.ttl, lease.remaining_ttl).ok_or(RestoreError::Damaged("invalid lease"))?;
         }
-        add_records(&file, &mut assembly, detached)?;
+        add_records(&file, config, &mut assembly, detached)?;
         Ok(assembly)
     };
     let mut assembly = assemble(&BTreeSet::new())?;
@@ -222,7 +224,12 @@ pub(super) fn mvcc_scalars(
 }
 
 /// Adds all versions of all keys. Those at the positions `detached` lose their lease.
-fn add_records(file: &Reader<'_>, assembly: &mut Assembly, detached: &BTreeSet<Position>) -> Result<(), RestoreError> {
+fn add_records(
+    file: &Reader<'_>,
+    config: &NodeConfig,
+    assembly: &mut Assembly<'_>,
+    detached: &BTreeSet<Position>,
+) -> Result<(), RestoreError> {
     each(file, "key", &mut |key, value| {
         let (at, is_tombstone) = position(key)?;
         let stored = mvccpb::KeyValue::decode(value).map_err(|_| RestoreError::Damaged("cannot decode a key"))?;
@@ -237,7 +244,8 @@ fn add_records(file: &Reader<'_>, assembly: &mut Assembly, detached: &BTreeSet<P
             let lease = if detached.contains(&at) { 0 } else { *lease };
             Contents { key, value, at, create_revision: *create_revision, version: *version, lease }
         };
-        assembly.record(&record).ok_or(RestoreError::Damaged("invalid key version"))
+        assembly.record(&record).ok_or(RestoreError::Damaged("invalid key version"))?;
+        spool_restored(config, assembly.store_mut())
     })
 }
 

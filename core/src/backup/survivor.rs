@@ -10,7 +10,8 @@
 //! "Member identity").
 
 use super::inspect::{compress_cold, load, lost};
-use super::write::{Perform, term_after, write_state};
+use super::value_files::spool_state;
+use super::write::{Perform, Target, term_after, write_state};
 use crate::config::{INCARNATION_ID_SINCE, NodeConfig};
 use crate::effect::HaltReason;
 use crate::encryption::{Encryption, Keyring, READABLE_SINCE};
@@ -21,7 +22,9 @@ use crate::proto::etcdserverpb as pb;
 use crate::seed;
 use crate::snapshot::checkpoint_name;
 use crate::state_machine::store::{Settled, Store};
-use crate::state_machine::{Command, Compressor, MemberAction, MemberChange, StateMachine, StoreView};
+use crate::state_machine::{
+    Command, Compressor, MemberAction, MemberChange, StateMachine, StoreView, parse_value_file_name,
+};
 use crate::types::{ClusterId, LogIndex, NodeId};
 use crate::voters::BINDINGS_SINCE;
 use crate::wal::{EntryReader, ReadFile, Recovered, Recovery, WalConfig, directory_ids, draw_directory_id};
@@ -39,6 +42,7 @@ pub struct Survivor {
     pending: Vec<pb::Member>,
     /// The IDs that the directory has stored.
     directories: Vec<u64>,
+    last_value_file: u64,
 }
 
 impl Survivor {
@@ -70,7 +74,9 @@ impl Survivor {
         let this_member = this_member.ok_or(HaltReason::Removed)?;
         let uncommitted = log.entries.iter().filter(|entry| entry.index > log.hard_state.commit);
         let pending = uncommitted.filter_map(added_member).collect();
-        Ok(Survivor { log, state, this_member, pending, directories: directory_ids(listing) })
+        let last_value_file = listing.files.iter().filter_map(|(name, _)| parse_value_file_name(name)).max();
+        let last_value_file = last_value_file.unwrap_or(0);
+        Ok(Survivor { log, state, this_member, pending, directories: directory_ids(listing), last_value_file })
     }
 
     /// Returns the cluster ID. The new cluster keeps it, because clients may know it.
@@ -112,7 +118,7 @@ impl Survivor {
         encryption: Option<Encryption>,
         perform: Perform<'_>,
     ) -> Result<StoreView, HaltReason> {
-        let Survivor { log, state, this_member, directories, .. } = self;
+        let Survivor { log, state, this_member, directories, last_value_file, .. } = self;
         let id = NodeId(this_member.id);
         let mut store = Store::clone(&state.as_view().store);
         let before = std::mem::take(&mut store.members);
@@ -139,7 +145,9 @@ impl Survivor {
         let view = StateMachine::from_store(store).view();
         // Keep the member and cluster IDs from the WAL, whatever the flags say.
         let config = NodeConfig { node_id: log.node_id, cluster_id: log.cluster_id, ..config.clone() };
-        write_state(&config, encryption, &view, meta, term_after(log.hard_state.term), log, perform)?;
+        let term = term_after(log.hard_state.term);
+        let target = Target { log, last_value_file: Some(last_value_file) };
+        write_state(&config, encryption, &view, meta, term, target, perform)?;
         Ok(view)
     }
 }
@@ -164,7 +172,7 @@ fn newest_state(
         listing.files.iter().find(|(file, _)| *file == name)
     };
     let mut state = match log.newest_checkpoint(|mark| file_of(mark).is_some()).and_then(file_of) {
-        Some((file, size_bytes)) => load((file, *size_bytes), Some(log.cluster_id), keyring, read)?.1,
+        Some((file, size_bytes)) => load((file, *size_bytes), Some(log.cluster_id), config, keyring, read)?.1,
         None if log.first_index > LogIndex(1) => {
             let newest = log.marks.last().cloned().unwrap_or_default();
             let what = "the WAL continues from this checkpoint, but the file is missing".to_string();
@@ -179,8 +187,9 @@ fn newest_state(
         let is_void = entry.kind != EntryKind::Normal && entry.index > log.hard_state.commit;
         let command = if is_void { Ok(Command::Empty) } else { Command::decode(entry.kind, &entry.data) };
         let known = command.ok().filter(Command::is_known).ok_or(HaltReason::Unknown { index: entry.index })?;
-        state.apply(entry.index, &known);
+        state.apply_reading(entry.index, &known)?;
         compress_cold(&mut state, &mut compressor, config);
+        spool_state(config, &mut state)?;
     }
     Ok(state)
 }

@@ -3,7 +3,10 @@
 //! The checkpoint is written first, then its snapshot record in the WAL. That is a single record, so a crash leaves
 //! either the complete new state, or the old one with an unreferenced checkpoint.
 
+use std::sync::Arc;
+
 use super::restore::beginning;
+use super::value_files::copy_value_files;
 use crate::config::NodeConfig;
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, FileName, HaltReason, Outputs};
@@ -12,6 +15,7 @@ use crate::input::{DiskError, DiskReply, Listing};
 use crate::log::{HardState, SnapshotMeta};
 use crate::snapshot::{CHECKPOINT_DIR, CheckpointSealer, RESERVE_FILE, SEALED_MAGIC, SnapshotWriter, checkpoint_name};
 use crate::state_machine::StoreView;
+use crate::state_machine::value_file::{SPOOLED_NUMBERS, VALUE_FILE_MAGIC};
 use crate::types::{NodeId, Term};
 use crate::wal::{Membership, Recovered, Recovery, WalConfig, Writer};
 
@@ -58,11 +62,19 @@ pub fn write_member_after(
     perform: Perform<'_>,
 ) -> Result<(), HaltReason> {
     let nothing = Recovery::new(WalConfig::of(config), &Listing { files: Vec::new() }).finish()?;
-    write_state(config, encryption, view, beginning(config), term_after(source), nothing, perform)
+    let target = Target { log: nothing, last_value_file: None };
+    write_state(config, encryption, view, beginning(config), term_after(source), target, perform)
 }
 
-/// Makes `log` continue from the state `view` at `meta`, which must be beyond its last entry and in a later term.
-/// `term` becomes the current term.
+/// The data directory into which a state is written.
+pub(super) struct Target {
+    pub(super) log: Recovered,
+    /// If the state's value files are those of this directory, the highest number among its files.
+    pub(super) last_value_file: Option<u64>,
+}
+
+/// Makes the target's log continue from the state `view` at `meta`, which must be beyond its last entry and in a later
+/// term. `term` becomes the current term.
 ///
 /// # Errors
 /// Fails if a disk operation fails.
@@ -72,13 +84,21 @@ pub(super) fn write_state(
     view: &StoreView,
     meta: SnapshotMeta,
     term: Term,
-    log: Recovered,
+    Target { log, last_value_file }: Target,
     perform: Perform<'_>,
 ) -> Result<(), HaltReason> {
     let (keyring, mut entropy) = encryption.map(|it| (it.keyring, Some(it.entropy))).unwrap_or_default();
     let active = keyring.key_at(view.version(), log.fresh || log.is_encrypted());
-    let key = active.as_ref().zip(entropy.as_mut()).map(|(master, entropy)| entropy.generate(master, SEALED_MAGIC));
-    write_checkpoint(config, CheckpointSealer::new(key), view, &meta, perform)
+    let mut generate = |purpose: &[u8]| Some(entropy.as_mut()?.generate(active.as_ref()?, purpose));
+    let mut view = view.clone();
+    if view.has_value_files() {
+        let own = view.value_files().map(|(number, _)| number).filter(|number| *number < SPOOLED_NUMBERS);
+        let last_number = own.chain(last_value_file).max().unwrap_or(0);
+        let kept_below = last_value_file.map_or(0, |_| SPOOLED_NUMBERS);
+        let store = Arc::make_mut(&mut view.store);
+        copy_value_files(config, store, kept_below, last_number, &mut || generate(VALUE_FILE_MAGIC), perform)?;
+    }
+    write_checkpoint(config, CheckpointSealer::new(generate(SEALED_MAGIC)), &view, &meta, perform)
         .map_err(|error| HaltReason::of_disk("write the checkpoint".to_string(), &error))?;
     let mut queue = DiskQueue::default();
     let mut writer = Writer::open_encrypted(WalConfig::of(config), log.start, (active, entropy), &mut queue);
@@ -122,22 +142,28 @@ fn write_checkpoint(
     let file: FileName = format!("{name}.tmp").into();
     // An interrupted attempt may have left a longer file, and no action truncates one.
     perform(DiskAction::Remove { file: file.clone() })?;
-    let mut writer = SnapshotWriter::new(view.clone(), meta.clone(), view.cluster_id());
+    let mut writer = SnapshotWriter::new(view.clone(), meta.clone(), view.cluster_id()).referring();
     let mut offset = 0;
     while let Some(bytes) = writer.next_chunk(config.checkpoint_chunk_bytes) {
         let bytes = sealer.seal(bytes);
         let size_bytes = offset + bytes.len() as u64;
-        let allocate = || DiskAction::Allocate { file: file.clone(), size_bytes };
-        if let Err(DiskError::NoSpace) = perform(allocate()) {
-            // The disk reserve exists for the next checkpoint, so release it for this one.
-            perform(DiskAction::Remove { file: RESERVE_FILE.into() })?;
-            perform(allocate())?;
-        }
+        allocate(&file, size_bytes, perform)?;
         perform(DiskAction::Append { file: file.clone(), offset, bytes })?;
         offset = size_bytes;
     }
     perform(DiskAction::Sync { file: file.clone() })?;
     perform(DiskAction::Rename { from: file, to: name.into() })?;
     perform(DiskAction::SyncDir { dir: CHECKPOINT_DIR.into() })?;
+    Ok(())
+}
+
+/// Allocates space for a checkpoint or one of its value files.
+pub(super) fn allocate(file: &FileName, size_bytes: u64, perform: Perform<'_>) -> Result<(), DiskError> {
+    let allocate = || DiskAction::Allocate { file: file.clone(), size_bytes };
+    if let Err(DiskError::NoSpace) = perform(allocate()) {
+        // The disk reserve exists for the next checkpoint, so release it for this one.
+        perform(DiskAction::Remove { file: RESERVE_FILE.into() })?;
+        perform(allocate())?;
+    }
     Ok(())
 }

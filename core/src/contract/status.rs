@@ -204,6 +204,9 @@ statuses! {
     StandbyOutdated => FailedPrecondition, "etcdserver: the standby has changed meanwhile";
     /// An event of the source contradicts the standby's data.
     StandbyDiverged => FailedPrecondition, "etcdserver: an event of the source does not continue the standby's data";
+    /// A value is damaged on this member's disk, and is not repaired yet. A write that gets this error had no effect.
+    /// etcd has no such error.
+    ValueUnreadable => Unavailable, "etcdserver: cannot read a value from disk";
 }
 
 impl Status {

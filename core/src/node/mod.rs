@@ -35,6 +35,7 @@ mod maintenance;
 mod marker_file;
 mod member;
 mod opening;
+mod opening_values;
 mod peers;
 mod read_ahead;
 mod replay;
@@ -208,6 +209,11 @@ impl Node {
         }
     }
 
+    /// Returns the number of values that are known to be damaged on disk, and are not repaired yet.
+    pub fn damaged_values(&self) -> u64 {
+        if let Lifecycle::Serving(member) = &self.lifecycle { member.store.values.repair.damaged_values() } else { 0 }
+    }
+
     /// Returns whether writes wait for the NOSPACE alarm, or for a sweep that may free enough of the quota.
     pub fn has_writes_at_quota(&self) -> bool {
         matches!(&self.lifecycle, Lifecycle::Serving(member) if !member.clients.waiting.quota_alarm.is_empty())
@@ -311,6 +317,7 @@ fn refuse(input: Input, out: &mut Outputs) {
         | Input::Hashed { .. }
         | Input::JobDone { .. }
         | Input::Memory(_)
+        | Input::Unreadable { .. }
         | Input::ActiveKey(_)
         | Input::HandOn
         | Input::Stop => {}

@@ -1,6 +1,7 @@
 //! Recovery at startup: reads the WAL, loads the checkpoint that it continues from, and opens the WAL for writing.
-//! Nothing is written until everything has been read and verified.
+//! Nothing is written until everything has been read and verified, except for value files (`opening_values.rs`).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +20,9 @@ use crate::snapshot::{
     CHECKPOINT_DIR, CheckpointLoader, SnapshotError, SnapshotLoader, check_cluster, checkpoint_name,
     parse_checkpoint_name,
 };
-use crate::state_machine::{Command, MemberAction, MemberAttributes, MemberChange, StateMachine, bootstrap_entries};
+use crate::state_machine::{
+    Command, MemberAction, MemberAttributes, MemberChange, StateMachine, bootstrap_entries, value_file_name,
+};
 use crate::types::{DiskOp, LogIndex, NodeId, Term};
 use crate::voters::BINDINGS_SINCE;
 use crate::wal::{
@@ -34,9 +37,11 @@ use crate::node::member::MemberStart;
 use crate::node::member::diverged_peers::DivergedPeers;
 use crate::node::member::older_versions::AbstentionMarker;
 use crate::node::member::rekeying::{Rekeying, check_hold};
+use crate::node::opening_values::OpeningValues;
 use crate::node::read_ahead::ReadAhead;
 use crate::node::replay::{Loaded, Replay};
-use crate::node::snapshots::checkpoint::Checkpoints;
+use crate::node::snapshots::checkpoint::{Checkpoints, Extent};
+use crate::node::store::values::{lost_marker, parse_lost_marker};
 use crate::node_status::Phase;
 
 /// A node that is recovering from its data directory.
@@ -65,6 +70,9 @@ struct Reading {
     /// Damaged files, which are kept until the member has been rebuilt from its peers.
     damaged_files: Vec<FileName>,
     reads: ReadAhead,
+    values: OpeningValues,
+    /// Whether the stage has taken its last read, and waits for `values` before it asks for the next.
+    is_paused: bool,
     read_bytes: u64,
     total_bytes: u64,
 }
@@ -94,6 +102,8 @@ struct LoadingCheckpoint {
     size_bytes: u64,
     offset: u64,
     loader: CheckpointLoader,
+    has_header: bool,
+    named_files: BTreeSet<u64>,
 }
 
 struct OpeningWriter {
@@ -110,6 +120,7 @@ struct OpeningWriter {
     checkpoints: Checkpoints,
     /// Older checkpoints, which can be removed once the WAL is durable.
     superseded: Vec<FileName>,
+    incomplete_files: Vec<u64>,
 }
 
 /// The progress of recovery.
@@ -146,6 +157,8 @@ impl Opening {
             listing: listing.clone(),
             disk: DiskQueue::default(),
             reads: ReadAhead::new(&config),
+            values: OpeningValues::new(listing),
+            is_paused: false,
             read_bytes,
             total_bytes,
             config,
@@ -175,13 +188,48 @@ impl Opening {
         if let Stage::Writer(opening) = &mut self.stage {
             if self.reading.reads.has(op) {
                 self.reading.reads.disk_done(op, result);
+            } else if self.reading.values.directory.read_done(op, &result).is_some() {
+                // The replay that needed it has been given up.
             } else if !opening.directory_id.disk_done(op, &result, &mut self.reading.disk)? {
                 opening.writer.on_disk_done(op, &result, &mut self.reading.disk)?;
             }
             return self.advance(out);
         }
-        self.reading.reads.disk_done(op, result);
-        if self.feed(out)? { self.advance(out) } else { Ok(Opened::NotYet(self)) }
+        if self.reading.reads.has(op) {
+            self.reading.reads.disk_done(op, result);
+        } else if let Err(reason) = self.reading.values.disk_done(op, &result, &mut self.reading.disk) {
+            self.stage = self.reading.begin_rebuild(self.stage.rebuild(), reason, out)?;
+        }
+        if self.reading.is_paused || self.feed(out)? { self.advance(out) } else { Ok(Opened::NotYet(self)) }
+    }
+
+    /// Does what the last read has left for value files, and returns whether that waits for the disk.
+    fn waits_for_values(&mut self, out: &mut Outputs) -> Result<bool, HaltReason> {
+        let Reading { config, keyring, entropy, disk, values, .. } = &mut self.reading;
+        let store = match &mut self.stage {
+            Stage::Log(_) | Stage::Writer(_) => return Ok(false),
+            _ if values.is_fetching() => return Ok(true),
+            Stage::Checkpoint(loading) => {
+                if !loading.has_header && loading.loader.snapshot().header().is_some() {
+                    loading.has_header = true;
+                    loading.named_files = loading.loader.snapshot().value_files().collect();
+                    values.keep(loading.named_files.iter().copied());
+                }
+                loading.loader.store_to_place()
+            }
+            Stage::Replay(replay) => {
+                let missing = replay.apply(&mut values.held)?;
+                if !missing.is_empty() {
+                    values.fetch(missing, disk, out);
+                    return Ok(true);
+                }
+                replay.store_to_place()
+            }
+        };
+        if let Some(store) = store {
+            values.place(config, store, (keyring.active.as_ref(), entropy), disk, out);
+        }
+        Ok(values.is_placing())
     }
 
     /// Passes the requested read to the current stage. Returns false if it has not completed yet.
@@ -220,7 +268,12 @@ impl Opening {
     /// Continues recovery until it is complete or has to wait for the disk.
     fn advance(mut self: Box<Self>, out: &mut Outputs) -> Result<Opened, HaltReason> {
         loop {
+            self.reading.is_paused = self.waits_for_values(out)?;
             let reading = &mut self.reading;
+            if reading.is_paused {
+                reading.disk.drain(out);
+                return Ok(Opened::NotYet(self));
+            }
             let read = match &mut self.stage {
                 Stage::Log(recovery) => recovery.next_read(),
                 Stage::Checkpoint(loading) => loading.next_read(reading.config.checkpoint_read_bytes),
@@ -257,6 +310,8 @@ impl Opening {
             config: self.reading.config,
             consensus: opening.start,
             checkpoints: opening.checkpoints,
+            value_files: self.reading.values.directory,
+            incomplete_files: opening.incomplete_files,
             state: opening.state,
             checkpointed: opening.checkpointed,
             directory: opening.directory_id.number(),
@@ -337,6 +392,14 @@ impl Reading {
                 check_cluster(&file, &state, self.config.cluster_id)?;
                 let mut loaded = Loaded::new(Some(meta), state);
                 loaded.checkpoints.newest_key = key;
+                loaded.checkpoints.newest_extent =
+                    Extent { size_bytes: loading.size_bytes, value_files: loading.named_files };
+                self.values.directory.recognize(loaded.state.as_view());
+                if let Some(reason) = self.lost_value(&loaded)
+                    && rebuild.as_ref().is_some_and(|it| self.is_repairable(it.membership(), it.conf.as_ref()))
+                {
+                    return self.begin_rebuild(rebuild, reason, out);
+                }
                 self.after_state(loading.recovered, loaded)
             }
             Stage::Replay(replay) => {
@@ -366,12 +429,25 @@ impl Reading {
         }
         self.check_cut_tail(&recovered, out)?;
         out.activity.events.extend(recovered.is_live_copy.then_some(Event::LiveCopy));
+        // With a second checkpoint, or after a loss, a restart may still need the files that the newest does not name.
+        let has_file = |meta: &&SnapshotMeta| self.size_of(&checkpoint_name(meta.term, meta.index)).is_some();
+        if recovered.lost_until.is_none() && recovered.marks.iter().filter(has_file).count() <= 1 {
+            self.values.removable = Some(self.values.directory.files.keys().copied().collect());
+        }
         let size_of = |meta: &SnapshotMeta| self.size_of(&checkpoint_name(meta.term, meta.index));
         if let Some(meta) = recovered.newest_checkpoint(|meta| size_of(meta).is_some()).cloned() {
             let size_bytes = size_of(&meta).expect("its file is there");
             self.total_bytes += size_bytes;
             let loader = CheckpointLoader::new(SnapshotLoader::for_recovery(&self.config), &self.keyring);
-            let loading = LoadingCheckpoint { recovered, meta, size_bytes, offset: 0, loader };
+            let loading = LoadingCheckpoint {
+                recovered,
+                meta,
+                size_bytes,
+                offset: 0,
+                loader,
+                has_header: false,
+                named_files: BTreeSet::new(),
+            };
             return Ok(Stage::Checkpoint(Box::new(loading)));
         }
         if recovered.oldest_index() > LogIndex(1) {
@@ -388,6 +464,18 @@ impl Reading {
         }
         let state = StateMachine::genesis(self.config.cluster_id, &self.config.members);
         self.after_state(recovered, Loaded::new(None, state))
+    }
+
+    /// Returns the value files in which the last run has found a value to be lost (`store/values/repair.rs`).
+    fn lost_files(&self) -> impl Iterator<Item = u64> {
+        self.listing.files.iter().filter_map(|(name, _)| parse_lost_marker(name))
+    }
+
+    /// Returns the damage, if the checkpoint still names such a file. A later file is written again from the WAL.
+    fn lost_value(&self, loaded: &Loaded) -> Option<HaltReason> {
+        let number = self.lost_files().find(|number| loaded.checkpoints.newest_extent.value_files.contains(number))?;
+        let what = "an entry needs a damaged value that the peers have compacted".to_string();
+        Some(HaltReason::Damaged { file: value_file_name(number), offset: 0, what })
     }
 
     /// Replays the entries after `loaded` that are not in memory, or opens the WAL if there are none.
@@ -540,7 +628,9 @@ impl Reading {
                 self.keep_former_checkpoints(&recovered.marks);
             }
         }
-        let superseded = self.remove_leftovers(&recovered.marks, checkpoint.as_ref());
+        let mut superseded = self.remove_leftovers(&recovered.marks, checkpoint.as_ref());
+        superseded.extend(self.lost_files().map(lost_marker));
+        let incomplete_files = self.values.directory.recognize(state.as_view());
         let begins_with_nothing = checkpoint.is_none() && self.begins_with_nothing(&recovered);
         let applied = match applied {
             Some(meta) => meta,
@@ -593,6 +683,7 @@ impl Reading {
             is_from_flags: !begins_with_nothing && checkpoint.is_none(),
             checkpoints,
             superseded,
+            incomplete_files,
         }))
     }
 

@@ -1,5 +1,9 @@
 //! The second pass over a long WAL at startup. It applies the entries that the first pass has evicted, one read at a
 //! time, so that the WAL is never in memory beside the store. A job applies the entries of one read during the next.
+//!
+//! A store that has or needs value files is replayed without jobs, because the disk must act between its entries.
+
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 
@@ -11,8 +15,11 @@ use crate::log::{Entry, SnapshotMeta};
 use crate::mark::Mark;
 use crate::node::store::apply::decode_supported;
 use crate::node::store::compression::backlog_bytes;
-use crate::state_machine::{Asker, Compressor, StateMachine};
+use crate::state_machine::needs::Held;
+use crate::state_machine::store::Store;
+use crate::state_machine::{Asker, Compressor, Record, StateMachine};
 use crate::types::LogIndex;
+use crate::values;
 use crate::wal::{Recovered, Recovery, WAL_DIR};
 
 use crate::node::snapshots::checkpoint::Checkpoints;
@@ -47,6 +54,8 @@ pub(super) struct Replay {
     has_threads: bool,
     /// The job for the last read, which is absent only after an error.
     applying: Option<Pending<Result<Applier, HaltReason>>>,
+    /// Takes the place of that job if the store has or needs value files.
+    stepping: Option<Applier>,
     /// The index of the first entry that no job has.
     next: LogIndex,
     /// The applied index at the start, and the size of the data that has been applied since.
@@ -59,23 +68,42 @@ struct Applier {
     config: NodeConfig,
     loaded: Loaded,
     compressor: Compressor,
+    entries: VecDeque<Entry>,
 }
 
 impl Applier {
-    /// Applies entries, and compresses the values that have become cold.
-    fn apply(mut self, entries: &[Entry]) -> Result<Applier, HaltReason> {
+    /// Applies its entries, and compresses the values that have become cold. Stops at an entry that needs values on
+    /// disk which are not `held`, and returns their records.
+    fn apply(&mut self, held: &mut Held) -> Result<Vec<Record>, HaltReason> {
         let state = &mut self.loaded.state;
         let bytes_before = state.as_view().unexamined_bytes();
-        for entry in entries {
+        while let Some(entry) = self.entries.front() {
             let command = decode_supported(entry, state.as_view(), self.config.version)?;
+            if state.as_view().has_value_files() {
+                match state.prepare_holding(&command, self.config.apply_slice_keys, &|record| held.has(record)) {
+                    Err(missing) => return Ok(missing),
+                    Ok(slice) if slice.is_last => {}
+                    Ok(_) => {
+                        held.clear();
+                        continue;
+                    }
+                }
+            }
             state.apply_for(entry.index, &command, Asker::IsElsewhere);
+            held.clear();
+            self.entries.pop_front();
         }
         if let Some(bytes) = backlog_bytes(&self.config, state) {
             // A backlog that the checkpoint already had is left to the running member.
             let added_bytes = state.as_view().unexamined_bytes().saturating_sub(bytes_before);
             state.compress(&mut self.compressor, bytes.min(added_bytes));
         }
-        Ok(self)
+        Ok(Vec::new())
+    }
+
+    fn needs_disk(&self) -> bool {
+        let view = self.loaded.state.as_view();
+        view.has_value_files() || values::is_allowed(&view.store) && values::due(&self.config, &view.store, 0).is_some()
     }
 }
 
@@ -84,10 +112,10 @@ impl Replay {
     pub(super) fn new(config: &NodeConfig, recovered: Recovered, reader: Recovery, loaded: Loaded) -> Replay {
         let after = loaded.state.applied();
         let compressor = Compressor::new(config.compress_value_bytes_min);
-        let applier = Applier { config: config.clone(), loaded, compressor };
+        let applier = Applier { config: config.clone(), loaded, compressor, entries: VecDeque::new() };
         let applying = Some(Pending::new(|| Ok(applier)));
         let has_threads = config.background_threads > 0;
-        Replay { recovered, reader, has_threads, applying, next: after.next(), after, bytes: 0 }
+        Replay { recovered, reader, has_threads, applying, stepping: None, next: after.next(), after, bytes: 0 }
     }
 
     /// Returns the next read, or `None` if it is time to call [`Replay::finish`].
@@ -98,27 +126,45 @@ impl Replay {
     /// Starts to apply the evicted entries that a read completes.
     pub(super) fn feed(&mut self, bytes: Bytes, out: &mut Outputs) -> Result<(), HaltReason> {
         let fed = self.reader.feed(bytes);
-        let applier = self.applying.take().expect("an error ends the pass").finish()?;
+        let mut applier = self.take_applier()?;
         fed?;
-        let mut entries = Vec::new();
         for entry in self.reader.take_entries() {
             let is_next = entry.index == self.next && self.next < self.recovered.first_index;
             // An entry of another term is overwritten later in the WAL.
             if is_next && self.recovered.term_of(entry.index) == Some(entry.term) {
                 self.next = entry.index.next();
                 self.bytes += entry.data.len() as u64;
-                entries.push(entry);
+                applier.entries.push_back(entry);
             }
         }
-        let applying = self.applying.insert(Pending::new(move || applier.apply(&entries)));
+        if applier.needs_disk() {
+            self.stepping = Some(applier);
+            return Ok(());
+        }
+        let applying = self.applying.insert(Pending::new(move || applier.apply(&mut Held::default()).map(|_| applier)));
         out.jobs.extend(self.has_threads.then(|| applying.job()));
         Ok(())
     }
 
+    fn take_applier(&mut self) -> Result<Applier, HaltReason> {
+        self.stepping.take().map_or_else(|| self.applying.take().expect("an error ends the pass").finish(), Ok)
+    }
+
+    /// Applies the entries of the last read, unless a job does. Returns the values on disk that must be fetched first.
+    pub(super) fn apply(&mut self, held: &mut Held) -> Result<Vec<Record>, HaltReason> {
+        self.stepping.as_mut().map_or(Ok(Vec::new()), |applier| applier.apply(held))
+    }
+
+    /// Returns the store after [`Replay::apply`], if its values may move to disk.
+    pub(super) fn store_to_place(&mut self) -> Option<&mut Store> {
+        let store = self.stepping.as_mut()?.loaded.state.store_mut();
+        values::is_allowed(store).then_some(store)
+    }
+
     /// Returns the WAL and the state from which its entries in memory continue.
-    pub(super) fn finish(self, out: &mut Outputs) -> Result<(Recovered, Loaded), HaltReason> {
-        let Replay { recovered, applying, after, bytes, .. } = self;
-        let mut loaded = applying.expect("an error ends the pass").finish()?.loaded;
+    pub(super) fn finish(mut self, out: &mut Outputs) -> Result<(Recovered, Loaded), HaltReason> {
+        let mut loaded = self.take_applier()?.loaded;
+        let Replay { recovered, after, bytes, .. } = self;
         let index = loaded.state.applied();
         if loaded.is_behind(&recovered) {
             let what = format!("entry {} is missing on the second read", index.next());

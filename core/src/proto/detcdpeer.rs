@@ -11,7 +11,7 @@ pub struct Frame {
     pub from: u64,
     #[prost(uint64, tag = "3")]
     pub to: u64,
-    #[prost(oneof = "frame::Body", tags = "4, 5, 6, 7, 8, 9, 13, 14, 15")]
+    #[prost(oneof = "frame::Body", tags = "4, 5, 6, 7, 8, 9, 13, 14, 15, 19, 20")]
     pub body: Option<frame::Body>,
     /// The newest cluster version that the sender supports. Members that predate versioning send 0, which means 1.
     #[prost(uint64, tag = "10")]
@@ -87,7 +87,40 @@ pub mod frame {
         HashRequest(super::HashRequest),
         #[prost(message, tag = "15")]
         HashReply(super::HashReply),
+        #[prost(message, tag = "19")]
+        ValueFetch(super::ValueFetch),
+        #[prost(message, tag = "20")]
+        ValueReply(super::ValueReply),
     }
+}
+
+/// One version of a key, by the revision and the sub-revision that wrote it.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+pub struct Version {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    #[prost(uint32, tag = "2")]
+    pub sub: u32,
+    /// In a reply, the value.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub value: Bytes,
+}
+
+/// Asks for values that are damaged on the sender's disk. Since cluster version 7.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+pub struct ValueFetch {
+    #[prost(message, repeated, tag = "1")]
+    pub wanted: Vec<Version>,
+}
+
+/// Answers a part of a [`ValueFetch`]. A value that the sender does not have yet, or cannot read, gets no answer.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+pub struct ValueReply {
+    #[prost(message, repeated, tag = "1")]
+    pub found: Vec<Version>,
+    /// The versions that the sender has compacted.
+    #[prost(message, repeated, tag = "2")]
+    pub compacted: Vec<Version>,
 }
 
 /// Announces the sender's identity, which is in the frame. Since cluster version 3, a leader also reports its state.

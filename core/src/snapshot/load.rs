@@ -5,32 +5,24 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use im::OrdMap;
-use prost::Message;
 
 use super::codec::Decoder;
+use super::header::{Header, decode_header, unknown_header};
 use super::prepare::{KnownBases, prepare, prepare_form};
-use super::records::{Form, decode_position, decode_record};
+use super::records::{FileTable, Form, decode_record, decode_reference, is_reference};
 use super::skim::Skim;
-use super::{
-    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_STANDBY, MAGIC_OF_VERSION_1,
-    MAGIC_WITH_USERS, PAYLOAD_BYTES_MAX, SnapshotError, auth,
-};
-use crate::config::{Member, NodeConfig};
+use super::{CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, PAYLOAD_BYTES_MAX, SnapshotError, auth};
+use crate::config::{NodeConfig, VALUE_FILES_SINCE};
 use crate::digest::Digest;
+use crate::encryption::Keyring;
 use crate::job::{Job, Pending};
-use crate::log::{ConfState, SnapshotMeta};
-use crate::proto::etcdserverpb as pb;
-use crate::state_machine::alarm::Alarms;
-use crate::state_machine::lease::{LEASE_TTL_MAX_S, Leases};
-use crate::state_machine::members::Members;
-use crate::state_machine::mvcc::{Mvcc, ReadAt};
+use crate::log::SnapshotMeta;
+use crate::state_machine::lease::LEASE_TTL_MAX_S;
 use crate::state_machine::record::{Contents, Lineage, Position, Prepared, Record};
-use crate::state_machine::store::{Settled, Store};
-use crate::state_machine::{Auth, Compressor, StateMachine, StoreView};
-use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Revision, Term};
-
-/// The highest valid revision in a snapshot. It is low enough that later writes cannot overflow.
-const REVISION_MAX: Revision = Revision::MAX / 2;
+use crate::state_machine::store::Store;
+use crate::state_machine::{StateMachine, StoreView};
+use crate::types::{ClusterId, LeaseId, LogIndex};
+use crate::value_disk::ValueDisk;
 
 /// This many chunks of a peer's snapshot are prepared ahead for each background thread. One step may load them all.
 const CHUNKS_AHEAD_PER_THREAD: usize = 2;
@@ -53,17 +45,14 @@ pub struct SnapshotHeader {
 /// Reads only the header from the start of a snapshot. Fails with `Incomplete` if the first chunk is cut short.
 pub fn read_header(bytes: &[u8]) -> Result<SnapshotHeader, SnapshotError> {
     match split_chunk(bytes, 0, 0)? {
-        Some(chunk) => {
-            let (header, _) = decode_header(chunk.payload).ok_or_else(|| unknown_header(chunk.payload))?;
-            Ok(header)
-        }
+        Some(chunk) => Ok(decode_header(chunk.payload).ok_or_else(|| unknown_header(chunk.payload))?.header),
         None => Err(SnapshotError::Incomplete),
     }
 }
 
 /// Returns the cluster that a snapshot's cluster is a standby of, given the start of the snapshot.
 pub(crate) fn read_standby_source(bytes: &[u8]) -> Option<ClusterId> {
-    let (_, store) = decode_header(split_chunk(bytes, 0, 0).ok()??.payload)?;
+    let Header { store, .. } = decode_header(split_chunk(bytes, 0, 0).ok()??.payload)?;
     Some(ClusterId(store.standby()?.source))
 }
 
@@ -84,6 +73,9 @@ pub struct SnapshotLoader {
     ahead_bytes: usize,
     ahead_bytes_max: usize,
     mode: Mode,
+    /// Set for a checkpoint, which may refer to value files. A snapshot from anywhere else may not.
+    keyring: Option<Keyring>,
+    value_disk: Option<Arc<dyn ValueDisk>>,
 }
 
 /// What a loader does with the leases and records.
@@ -107,15 +99,18 @@ struct RecordsAhead {
 
 /// The state loaded so far. It exists once the header is read.
 #[derive(Clone, Debug)]
-struct Progress {
+pub(super) struct Progress {
     header: SnapshotHeader,
-    store: Store,
+    pub(super) store: Store,
+    has_forms: bool,
+    /// Set if the format is `detcdck9`.
+    files: Option<Arc<FileTable>>,
     section: ChunkKind,
     last_lease: Option<LeaseId>,
     last_record: Option<Position>,
     /// How many keys are attached to a lease that does not exist. An old version may name a lease that was revoked
     /// since, but the count must be 0 once all records are loaded.
-    dangling: u64,
+    pub(super) dangling: u64,
     /// The retained bases that no record in `store` depends on yet.
     unused_bases: OrdMap<Position, Record>,
 }
@@ -129,7 +124,17 @@ impl SnapshotLoader {
     /// Creates an empty loader for a member, which decompresses all values if it has compression turned off.
     pub fn for_member(config: &NodeConfig) -> SnapshotLoader {
         let ahead_bytes_max = config.background_threads * CHUNKS_AHEAD_PER_THREAD * config.checkpoint_chunk_bytes;
-        SnapshotLoader { expands: !config.compresses_values, ahead_bytes_max, ..SnapshotLoader::default() }
+        SnapshotLoader { expands: !config.compresses_values, ahead_bytes_max, ..SnapshotLoader::for_tool(config) }
+    }
+
+    /// Creates an empty loader whose state can read the value files of [`NodeConfig::value_disk`].
+    pub fn for_tool(config: &NodeConfig) -> SnapshotLoader {
+        SnapshotLoader { value_disk: config.value_disk.clone(), ..SnapshotLoader::default() }
+    }
+
+    /// Allows references to value files, whose data keys `keyring` opens.
+    pub(super) fn of_checkpoint(self, keyring: &Keyring) -> SnapshotLoader {
+        SnapshotLoader { keyring: Some(keyring.clone()), ..self }
     }
 
     /// Like [`SnapshotLoader::for_member`], for a member that has nothing else to do yet.
@@ -140,7 +145,7 @@ impl SnapshotLoader {
 
     /// Creates a loader that keeps no leases and records, and compares the records with the member's state `own`.
     pub(crate) fn skimming(config: &NodeConfig, own: StoreView) -> SnapshotLoader {
-        let skim = Skim::new(own, !config.compresses_values);
+        let skim = Skim::new(own, config);
         SnapshotLoader { mode: Mode::Skim(Box::new(skim)), ..SnapshotLoader::default() }
     }
 
@@ -179,7 +184,31 @@ impl SnapshotLoader {
 
     /// Returns whether the header has been fed, and announces compressed values.
     pub(crate) fn is_compressed(&self) -> bool {
-        self.progress.as_ref().is_some_and(Progress::has_forms)
+        self.progress.as_ref().is_some_and(|progress| progress.has_forms)
+    }
+
+    /// Returns whether the header has been fed, and is that of a store with value files.
+    pub(crate) fn is_of_large_store(&self) -> bool {
+        self.progress.as_ref().is_some_and(|progress| progress.files.is_some())
+    }
+
+    /// Returns whether the header has been fed, and allows values to move to disk before the rest is loaded.
+    pub(crate) fn allows_placement(&self) -> bool {
+        self.progress.as_ref().is_some_and(Progress::allows_placement)
+    }
+
+    /// Returns the state so far, if its values may move to disk.
+    pub(crate) fn store_to_place(&mut self) -> Option<&mut Store> {
+        let may_place = self.keeps_state() && self.allows_placement();
+        if may_place { Some(&mut self.progress.as_mut()?.store) } else { None }
+    }
+
+    /// Returns the numbers of the value files that the header names, or that the state so far refers to.
+    pub(crate) fn value_files(&self) -> impl Iterator<Item = u64> {
+        self.progress.iter().flat_map(|progress| {
+            let named = progress.files.iter().flat_map(|files| files.keys().copied());
+            named.chain(progress.store.mvcc.history.files.numbers())
+        })
     }
 
     /// Returns whether the bytes so far end with a checksum.
@@ -251,14 +280,29 @@ impl SnapshotLoader {
         SnapshotError::Damaged { chunk: self.chunk, offset: self.offset, what }
     }
 
+    fn begin(&mut self, payload: &[u8]) -> Result<(), SnapshotError> {
+        let decoded = decode_header(payload).ok_or_else(|| unknown_header(payload))?;
+        let table = match &self.keyring {
+            Some(keyring) => decoded.open_files(keyring, self.value_disk.as_deref()),
+            None if decoded.files.iter().flatten().next().is_none() => Ok(FileTable::new()),
+            None => return Err(self.damaged("a snapshot refers to value files")),
+        };
+        let table = table.map_err(|error| SnapshotError::Encryption { offset: 0, error })?;
+        let Header { header, store, has_forms, files } = decoded;
+        let progress = Progress { has_forms, files: files.map(|_| Arc::new(table)), ..Progress::new(header, store) };
+        if let Mode::Skim(skim) = &mut self.mode
+            && !progress.allows_placement()
+        {
+            skim.forbid_placement();
+        }
+        self.progress = Some(progress);
+        Ok(())
+    }
+
     fn chunk(&mut self, shared: Bytes, jobs: &mut Vec<Job>) -> Result<(), SnapshotError> {
         let payload = &shared[..];
         let error = self.damaged("invalid chunk contents");
-        let Some(progress) = &mut self.progress else {
-            let (header, store) = decode_header(payload).ok_or_else(|| unknown_header(payload))?;
-            self.progress = Some(Progress::new(header, store));
-            return Ok(());
-        };
+        let Some(progress) = &mut self.progress else { return self.begin(payload) };
         let mut decoder = Decoder::new(payload);
         let section = decoder.u8().and_then(section_of);
         let Some(section) = section.filter(|section| progress.may_follow(*section)) else {
@@ -268,7 +312,7 @@ impl SnapshotLoader {
         match &mut self.mode {
             Mode::Skip if section != ChunkKind::Auth => return Ok(()),
             Mode::Skim(skim) if section != ChunkKind::Auth => {
-                let compress_next = progress.has_forms().then_some(progress.store.mvcc.history.compress_next);
+                let compress_next = progress.has_forms.then_some(progress.store.mvcc.history.compress_next);
                 return skim.chunk(section, decoder, compress_next, progress.store.mvcc.compacted()).ok_or(error);
             }
             Mode::Load | Mode::Skip | Mode::Skim(_) => {}
@@ -284,7 +328,7 @@ impl SnapshotLoader {
         let loaded = match section {
             ChunkKind::Auth => auth::load(decoder, Arc::make_mut(&mut progress.store.auth)),
             ChunkKind::Leases => progress.leases(decoder),
-            ChunkKind::Records if bytes_max == 0 || self.expands && progress.has_forms() => {
+            ChunkKind::Records if bytes_max == 0 || self.expands && progress.has_forms => {
                 progress.records(decoder, Vec::new(), self.expands)
             }
             ChunkKind::Records => {
@@ -330,79 +374,24 @@ impl SnapshotLoader {
     }
 }
 
-/// Builds a state from leases and records, with the validation that loading a snapshot does.
-pub(crate) struct Assembly(Progress, Option<(Compressor, u64)>);
-
-impl Assembly {
-    /// Starts the state of a cluster with these members, at the log position `meta`.
-    pub(crate) fn begin(
-        cluster_id: ClusterId,
-        members: &[Member],
-        meta: SnapshotMeta,
-        mvcc: Mvcc,
-        auth: Auth,
-    ) -> Assembly {
-        let store = Store {
-            cluster_id,
-            settled: Settled::default(),
-            applied: meta.index,
-            mvcc,
-            leases: Leases::default(),
-            alarms: Alarms::default(),
-            members: Members::founded_by(members),
-            auth: Arc::new(auth),
-            standby: None,
-        };
-        let header = SnapshotHeader { cluster_id, meta };
-        Assembly(Progress::new(header, store), None)
-    }
-
-    /// Compresses values as they are added, like a running member with this configuration.
-    pub(crate) fn compressing(self, config: &NodeConfig) -> Assembly {
-        let compressor = || (Compressor::new(config.compress_value_bytes_min), config.compress_hot_bytes);
-        Assembly(self.0, (!config.holds_version && config.compresses_at(config.version)).then(compressor))
-    }
-
-    /// Adds a lease; leases must come in ID order. Returns `None` if it is invalid.
-    pub(crate) fn lease(&mut self, id: i64, ttl_s: i64, remaining_s: i64) -> Option<()> {
-        self.0.lease(LeaseId(id), ttl_s, remaining_s, LogIndex(0))
-    }
-
-    /// Adds a record; records must come in revision order. Returns `None` if it is invalid.
-    pub(crate) fn record(&mut self, record: &Contents<'_>) -> Option<()> {
-        self.0.record(record, None)?;
-        if let Some((compressor, hot_bytes)) = &mut self.1 {
-            let mvcc = &mut self.0.store.mvcc;
-            compressor.run(mvcc, mvcc.history.unexamined_bytes().saturating_sub(*hot_bytes));
-        }
-        Some(())
-    }
-
-    /// Returns the current versions of the keys that are attached to a lease that does not exist, oldest first.
-    pub(crate) fn dangling(&self) -> Vec<Record> {
-        if self.0.dangling == 0 {
-            return Vec::new();
-        }
-        let Store { mvcc, leases, .. } = &self.0.store;
-        let is_dangling = |record: &&Record| {
-            record.lease() != 0
-                && leases.get(LeaseId(record.lease())).is_none()
-                && mvcc.get(record.key(), ReadAt::Latest).is_some_and(|newest| newest.at() == record.at())
-        };
-        mvcc.records_after(None).filter(is_dangling).cloned().collect()
-    }
-
-    /// Returns the state, or `None` if a key is attached to a lease that does not exist.
-    pub(crate) fn finish(self) -> Option<StateMachine> {
-        (self.0.dangling == 0).then(|| StateMachine::from_store(self.0.store))
-    }
-}
-
 impl Progress {
-    fn new(header: SnapshotHeader, store: Store) -> Progress {
-        let section = ChunkKind::Header;
-        let unused_bases = OrdMap::new();
-        Progress { header, store, section, last_lease: None, last_record: None, dangling: 0, unused_bases }
+    pub(super) fn new(header: SnapshotHeader, store: Store) -> Progress {
+        Progress {
+            header,
+            store,
+            has_forms: false,
+            files: None,
+            section: ChunkKind::Header,
+            last_lease: None,
+            last_record: None,
+            dangling: 0,
+            unused_bases: OrdMap::new(),
+        }
+    }
+
+    /// `detcdck6` does not flag its bases, so any record may turn out to be one.
+    fn allows_placement(&self) -> bool {
+        self.files.is_some() || !self.has_forms && self.store.settled.version >= VALUE_FILES_SINCE
     }
 
     /// Returns whether a chunk of `section` may come next. Sections are ordered, and each inner one has one or more
@@ -428,7 +417,7 @@ impl Progress {
         Some(())
     }
 
-    fn lease(&mut self, id: LeaseId, ttl_s: i64, remaining_s: i64, granted: LogIndex) -> Option<()> {
+    pub(super) fn lease(&mut self, id: LeaseId, ttl_s: i64, remaining_s: i64, granted: LogIndex) -> Option<()> {
         let plausible = ttl_s <= LEASE_TTL_MAX_S
             && (remaining_s == 0 || (0..ttl_s).contains(&remaining_s))
             && granted <= self.header.meta.index;
@@ -441,15 +430,12 @@ impl Progress {
         Some(())
     }
 
-    /// Returns whether the format is `detcdck6`, the only one with this position.
-    fn has_forms(&self) -> bool {
-        self.store.mvcc.history.compress_next != Position::default()
-    }
-
     fn prepare(&self, records: Bytes) -> Pending<Vec<Option<Prepared>>> {
-        let history = &self.store.mvcc.history;
-        let bases =
-            self.has_forms().then(|| KnownBases { history: history.clone(), unused: self.unused_bases.clone() });
+        let bases = self.has_forms.then(|| KnownBases {
+            history: self.store.mvcc.history.clone(),
+            unused: self.unused_bases.clone(),
+            files: self.files.clone().unwrap_or_default(),
+        });
         Pending::new(move || prepare(&records, bases.as_ref()))
     }
 
@@ -458,13 +444,26 @@ impl Progress {
         while !decoder.is_empty() {
             let stored = decode_record(&mut decoder)?;
             let prepared = all_prepared.next().flatten();
-            if self.has_forms() {
+            if self.has_forms && is_reference(decoder) {
+                self.reference(&stored, &mut decoder)?;
+            } else if self.has_forms {
                 self.record_with_form(&stored, &mut decoder, prepared, expands)?;
             } else {
                 self.record(&stored, prepared)?;
             }
         }
         Some(())
+    }
+
+    /// Adds a record whose value stays in its file. The state digest verifies the digest that it comes with.
+    fn reference(&mut self, stored: &Contents<'_>, decoder: &mut Decoder<'_>) -> Option<()> {
+        let reference = decode_reference(decoder, self.files.as_ref()?)?;
+        let is_frame = reference.location.len < reference.value_len;
+        let is_examined = stored.at < self.store.mvcc.history.compress_next;
+        if !stored.value.is_empty() || stored.is_tombstone() || is_frame && !is_examined {
+            return None;
+        }
+        self.record(stored, Some(reference.into()))
     }
 
     /// Adds a record of `detcdck6`. Its value is always decompressed, so that the state digest verifies it.
@@ -479,6 +478,9 @@ impl Progress {
         let form = Form::decode(decoder, |at| history.base_at(at).or(self.unused_bases.get(&at)).cloned())?;
         if (form.is_compressed() || form.is_retained) && stored.at >= history.compress_next {
             return None;
+        }
+        if form.is_base {
+            history.bases.announced.insert(stored.at);
         }
         if expands && !form.is_retained {
             return self.record(&Contents { value: &form.expand(stored.value)?.0, ..*stored }, None);
@@ -496,7 +498,7 @@ impl Progress {
         Some(())
     }
 
-    fn record(&mut self, record: &Contents<'_>, prepared: Option<Prepared>) -> Option<()> {
+    pub(super) fn record(&mut self, record: &Contents<'_>, prepared: Option<Prepared>) -> Option<()> {
         self.advance_to(record)?;
         let former = self.store.mvcc.append(record, prepared).map_or(0, |former| former.lease());
         self.attach(record.key, former, record.lease);
@@ -556,6 +558,7 @@ impl Progress {
         if digest != self.store.digest() {
             return Err(inconsistent("state digest mismatch"));
         }
+        self.store.mvcc.history.bases.announced.clear();
         Ok(())
     }
 }
@@ -606,124 +609,14 @@ pub(super) fn split_chained_chunk(
     Ok(Some(Chunk { payload, len: covered + CHUNK_TAIL_BYTES, crc }))
 }
 
-/// Returns the error for a first chunk that has a valid checksum, but cannot be decoded.
-fn unknown_header(payload: &[u8]) -> SnapshotError {
-    let [name @ .., newest] = MAGIC_COMPRESSED;
-    let format = payload.strip_prefix(&[ChunkKind::Header as u8]).and_then(|rest| rest.strip_prefix(name)?.first());
-    let is_newer = format > Some(newest) && format != MAGIC_OF_STANDBY.last();
-    if is_newer { SnapshotError::NewerFormat } else { SnapshotError::NotASnapshot }
-}
-
-fn decode_header(payload: &[u8]) -> Option<(SnapshotHeader, Store)> {
-    let mut decoder = Decoder::new(payload);
-    if decoder.u8()? != ChunkKind::Header as u8 {
-        return None;
-    }
-    let mut magic = decoder.take(MAGIC.len())?;
-    let mut standby = None;
-    if magic == MAGIC_OF_STANDBY {
-        standby = Some(Arc::new(pb::StandbyState::decode(decoder.string()?).ok()?));
-        magic = decoder.take(MAGIC.len())?;
-    }
-    if magic != MAGIC && magic != MAGIC_OF_VERSION_1 && magic != MAGIC_WITH_USERS && magic != MAGIC_COMPRESSED {
-        return None;
-    }
-    let cluster_id = ClusterId(decoder.u64()?);
-    let index = LogIndex(decoder.u64()?);
-    let term = Term(decoder.u64()?);
-    let mut ids = || decoder.ids().map(|ids| ids.into_iter().map(NodeId).collect::<Vec<_>>());
-    let (voters, learners, voters_outgoing, learners_next) = (ids()?, ids()?, ids()?, ids()?);
-    let auto_leave = decoder.bool()?;
-    let conf_state = ConfState { voters, learners, voters_outgoing, learners_next, auto_leave };
-    let mut mvcc = decode_scalars(&mut decoder)?;
-    let mut members = decode_members(&mut decoder)?;
-    let alarms = decode_alarms(&mut decoder)?;
-    let settled =
-        if magic == MAGIC_OF_VERSION_1 { Settled::default() } else { decode_settled(&mut decoder, &mut members)? };
-    if magic == MAGIC_COMPRESSED {
-        let written = Position::first_of(2)..Position::first_of(mvcc.revision() + 1);
-        mvcc.history.compress_next = decode_position(&mut decoder).filter(|at| written.contains(at))?;
-    }
-    let has_users = magic == MAGIC_WITH_USERS || magic == MAGIC_COMPRESSED && decoder.bool()?;
-    let auth = if has_users { Auth::with_scalars(decoder.bool()?, decoder.u64()?)? } else { Auth::default() };
-    if !decoder.is_empty() || (magic == MAGIC && settled.version == 1) {
-        return None;
-    }
-    let store = Store {
-        cluster_id,
-        settled,
-        applied: index,
-        mvcc,
-        leases: Leases::default(),
-        alarms,
-        members,
-        auth: Arc::new(auth),
-        standby,
-    };
-    Some((SnapshotHeader { cluster_id, meta: SnapshotMeta { index, term, conf_state } }, store))
-}
-
-fn decode_scalars(decoder: &mut Decoder<'_>) -> Option<Mvcc> {
-    let (revision, compacted) = (decoder.i64()?, decoder.i64()?);
-    let sweep_next = decode_position(decoder)?;
-    let plausible = (1..=REVISION_MAX).contains(&revision)
-        && (-1..=revision).contains(&compacted)
-        && sweep_next >= Position::default()
-        && sweep_next <= Position::first_of(compacted + 1);
-    plausible.then(|| Mvcc::with_scalars(revision, compacted, sweep_next))
-}
-
-fn decode_members(decoder: &mut Decoder<'_>) -> Option<Members> {
-    let mut members = Members::default();
-    let mut last = None;
-    for _ in 0..decoder.u32()? {
-        let member = pb::Member::decode(decoder.string()?).ok()?;
-        if last.is_some_and(|last| last >= member.id) {
-            return None;
-        }
-        last = Some(member.id);
-        members.set(member);
-    }
-    for id in decoder.ids()? {
-        members.set_removed(NodeId(id));
-    }
-    Some(members)
-}
-
-/// Decodes the cluster version, the cluster incarnation ID and the members' data directory IDs.
-fn decode_settled(decoder: &mut Decoder<'_>, members: &mut Members) -> Option<Settled> {
-    let settled = Settled { version: decoder.u64()?, founding: decoder.u64()? };
-    let mut last = None;
-    for _ in 0..decoder.u32()? {
-        let (id, directory) = (NodeId(decoder.u64()?), decoder.u64()?);
-        if last.is_some_and(|last| last >= id) || directory == 0 || !members.has(id) {
-            return None;
-        }
-        last = Some(id);
-        members.set_directory(id, directory);
-    }
-    (settled.version > 0).then_some(settled)
-}
-
-fn decode_alarms(decoder: &mut Decoder<'_>) -> Option<Alarms> {
-    let mut alarms = Alarms::default();
-    let mut last = None;
-    for _ in 0..decoder.u32()? {
-        let alarm = (i32::try_from(decoder.i64()?).ok()?, NodeId(decoder.u64()?));
-        if last.is_some_and(|last| last >= alarm) {
-            return None;
-        }
-        last = Some(alarm);
-        alarms.activate(alarm);
-    }
-    Some(alarms)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot::SnapshotWriter;
+    use crate::log::ConfState;
+    use crate::proto::etcdserverpb as pb;
+    use crate::snapshot::{MAGIC, SnapshotWriter};
     use crate::state_machine::Command;
+    use crate::types::Term;
 
     fn state() -> StateMachine {
         let mut state = StateMachine::genesis(ClusterId(7), &[]);

@@ -8,13 +8,15 @@
 //! ```
 //!
 //! The sections come in this order and each is sorted, so one view always produces the same bytes. Values are
-//! written in the form in which the member stores them (`records`). The trailer holds the item counts and the state
-//! digest. A snapshot always replaces the existing state; merging the two would bring back removed members (the planted
-//! bug zombie-member).
+//! written in the form in which the member stores them (`records`). A checkpoint refers to the values in value files,
+//! and a snapshot contains them. The trailer holds the item counts and the state digest. A snapshot always replaces the
+//! existing state; merging the two would bring back removed members (the planted bug zombie-member).
 
+mod assembly;
 mod auth;
 mod codec;
 mod file_name;
+mod header;
 mod load;
 mod prepare;
 mod records;
@@ -29,9 +31,10 @@ use crate::encryption::KeyError;
 use crate::state_machine::{StateMachine, StoreView};
 use crate::types::ClusterId;
 
+pub(crate) use assembly::Assembly;
 pub(crate) use file_name::RESERVE_FILE;
 pub use file_name::{CHECKPOINT_DIR, checkpoint_name, parse_checkpoint_name};
-pub(crate) use load::{Assembly, read_standby_source};
+pub(crate) use load::read_standby_source;
 pub use load::{SnapshotHeader, SnapshotLoader, read_header};
 pub use sealed::CheckpointLoader;
 pub(crate) use sealed::{CheckpointSealer, SEALED_MAGIC};
@@ -63,14 +66,22 @@ const MAGIC_COMPRESSED: &[u8; 8] = b"detcdck6";
 /// The magic bytes of a standby. The standby's state follows them, and then the magic bytes of the remaining header.
 const MAGIC_OF_STANDBY: &[u8; 8] = b"detcdck8";
 
+/// The magic bytes of a state with value files. The table of those files follows them, and then the remaining header.
+const MAGIC_WITH_VALUE_FILES: &[u8; 8] = b"detcdck9";
+
+/// An upper bound on the size of an entry in that table.
+const FILE_ENTRY_BYTES: u64 = 128;
+
 /// The magic bytes of a cluster at version 1, whose header lacks the fields added since.
 const MAGIC_OF_VERSION_1: &[u8; 8] = b"detcdck3";
 
-/// Returns an upper bound on the size of a snapshot of `view`, without its header.
+/// Returns an upper bound on the size of a checkpoint of `view`, without the members in its header. Without value
+/// files, that is also the size of its snapshot.
 pub(crate) fn snapshot_bytes(view: &StoreView) -> u64 {
     // As much again covers the framing, even of a chunk with one lease.
     let lease_bytes = 2 * LEASE_BYTES as u64;
-    view.stored_bytes() + view.lease_count() * lease_bytes + view.auth().stored_bytes()
+    let table_bytes = view.values_on_disk().files * FILE_ENTRY_BYTES;
+    view.resident_bytes() + view.lease_count() * lease_bytes + view.auth().stored_bytes() + table_bytes
 }
 
 /// What a chunk contains.

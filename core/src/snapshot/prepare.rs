@@ -1,10 +1,12 @@
 //! The part of loading a chunk of records that does not depend on the chunks just before it, and so can run on any
 //! thread: decompressing, hashing and copying values. The loader still validates every record, in order.
 
+use std::sync::Arc;
+
 use im::OrdMap;
 
 use super::codec::Decoder;
-use super::records::{Form, decode_record};
+use super::records::{FileTable, Form, decode_record, decode_reference, is_reference};
 use crate::state_machine::history::History;
 use crate::state_machine::record::{Contents, Position, Prepared, Record};
 
@@ -12,6 +14,7 @@ use crate::state_machine::record::{Contents, Position, Prepared, Record};
 pub(super) struct KnownBases {
     pub history: History,
     pub unused: OrdMap<Position, Record>,
+    pub files: Arc<FileTable>,
 }
 
 /// Prepares the records in `payload`, in order, up to the first malformed one. `bases` is set if the format has
@@ -20,7 +23,12 @@ pub(super) fn prepare(payload: &[u8], bases: Option<&KnownBases>) -> Vec<Option<
     let mut decoder = Decoder::new(payload);
     let next = || {
         let stored = decode_record(&mut decoder)?;
-        let Some(KnownBases { history, unused }) = bases else { return Some(Some(Prepared::new(&stored, None))) };
+        let Some(KnownBases { history, unused, files }) = bases else {
+            return Some(Some(Prepared::new(&stored, None)));
+        };
+        if is_reference(decoder) {
+            return decode_reference(&mut decoder, files).map(|_| None);
+        }
         let form = Form::decode(&mut decoder, |at| history.base_at(at).or(unused.get(&at)).cloned());
         Some(form.and_then(|form| prepare_form(&stored, &form)))
     };

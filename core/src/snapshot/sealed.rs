@@ -10,6 +10,7 @@ use super::{CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, SnapshotError, SnapshotLoader, S
 use crate::encryption::{KeyError, KeyId, Keyring, Position, ReadKey, TAG_BYTES, WriteKey};
 use crate::job::Job;
 use crate::state_machine::StateMachine;
+use crate::state_machine::store::Store;
 
 /// The start of the first chunk's payload, and the purpose of the data key.
 pub(crate) const SEALED_MAGIC: &[u8; 9] = b"\x01detcdck7";
@@ -68,8 +69,15 @@ pub struct CheckpointLoader {
 impl CheckpointLoader {
     /// Creates a loader that passes the plaintext to the empty `loader`.
     pub fn new(loader: SnapshotLoader, keyring: &Keyring) -> CheckpointLoader {
-        let (keyring, at) = (keyring.clone(), Position::default());
-        CheckpointLoader { loader, keyring, is_plain: false, key: None, pending: Vec::new(), number: 0, at }
+        CheckpointLoader {
+            loader: loader.of_checkpoint(keyring),
+            keyring: keyring.clone(),
+            is_plain: false,
+            key: None,
+            pending: Vec::new(),
+            number: 0,
+            at: Position::default(),
+        }
     }
 
     /// Returns the file's master key, once its first chunk has been fed.
@@ -114,6 +122,11 @@ impl CheckpointLoader {
     /// Returns the loader of the plaintext.
     pub(crate) fn snapshot(&self) -> &SnapshotLoader {
         &self.loader
+    }
+
+    /// See [`SnapshotLoader::store_to_place`].
+    pub(crate) fn store_to_place(&mut self) -> Option<&mut Store> {
+        self.loader.store_to_place()
     }
 
     /// See [`SnapshotLoader::state_at`].

@@ -6,7 +6,8 @@
 use super::codec::Decoder;
 use super::records::{StoredForm, decode_record};
 use super::{ChunkKind, LEASE_BYTES};
-use crate::state_machine::record::{Contents, FLAT_BYTES, Position};
+use crate::config::NodeConfig;
+use crate::state_machine::record::{Contents, FLAT_BYTES, Position, REFERENCE_BYTES};
 use crate::state_machine::size::Size;
 use crate::state_machine::{StoreView, Succession};
 use crate::types::Revision;
@@ -17,6 +18,10 @@ pub(crate) struct Skim {
     succession: Succession,
     /// Whether the member decompresses values when it loads them.
     expands: bool,
+    /// If the member has a budget for values: that, and the length from which it may move one to disk.
+    placement: Option<(u64, usize)>,
+    /// The size of those values.
+    movable_bytes: u64,
     records: u64,
     last_record: Option<Position>,
     size: Size,
@@ -24,14 +29,29 @@ pub(crate) struct Skim {
 
 impl Skim {
     /// Begins a pass for a member that has the state `own`.
-    pub(super) fn new(own: StoreView, expands: bool) -> Skim {
-        Skim { succession: Succession::after(own), expands, records: 0, last_record: None, size: Size::default() }
+    pub(super) fn new(own: StoreView, config: &NodeConfig) -> Skim {
+        Skim {
+            succession: Succession::after(own),
+            expands: !config.compresses_values,
+            placement: config.value_budget_bytes.map(|bytes| (bytes, config.value_file_value_bytes_min)),
+            movable_bytes: 0,
+            records: 0,
+            last_record: None,
+            size: Size::default(),
+        }
+    }
+
+    /// Notes that the member will load all values of this snapshot into memory.
+    pub(super) fn forbid_placement(&mut self) {
+        self.placement = None;
     }
 
     /// Returns the size that the state would have on this member. Compacted records that wait for the sweep count as
     /// keys.
     pub(crate) fn size(&self) -> Size {
-        self.size
+        let budget_bytes = self.placement.map_or(u64::MAX, |(bytes, _)| bytes);
+        let moved_bytes = self.size.memory_bytes().saturating_sub(budget_bytes).min(self.movable_bytes);
+        Size { stored_bytes: self.size.stored_bytes - moved_bytes, ..self.size }
     }
 
     /// Returns false if the snapshot, whose header is `later`, provably has a different history than the member.
@@ -83,6 +103,9 @@ impl Skim {
             return Some(());
         }
         self.records += 1;
+        if !form.is_base && self.placement.is_some_and(|(_, bytes_min)| value_len >= bytes_min) {
+            self.movable_bytes += (kept_len as u64).saturating_sub(REFERENCE_BYTES);
+        }
         self.count_key(&stored, compacted);
         let base = form.base.and_then(|at| self.succession.earlier_record(at).cloned());
         let digest = || {

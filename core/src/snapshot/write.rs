@@ -1,24 +1,27 @@
 //! Serializes a state as a snapshot, one bounded chunk at a time.
 
-use std::ops::ControlFlow;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::auth::Written;
 use super::codec::Encoder;
-use super::records::{encode_form, encode_position, encode_record};
+use super::records::{encode_form, encode_position, encode_record, encode_reference};
 use super::{
     CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, LEASE_BYTES, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_STANDBY,
-    MAGIC_OF_VERSION_1, MAGIC_WITH_USERS, PAYLOAD_BYTES_MAX,
+    MAGIC_OF_VERSION_1, MAGIC_WITH_USERS, MAGIC_WITH_VALUE_FILES, PAYLOAD_BYTES_MAX,
 };
 use crate::log::SnapshotMeta;
-use crate::state_machine::StoreView;
-use crate::state_machine::record::{Position, Record};
+use crate::state_machine::record::{Contents, Position, Record};
+use crate::state_machine::{StoreView, Unreadable};
 use crate::types::{ClusterId, LeaseId, NodeId};
 
 /// An upper estimate for the size of most records, with key and value.
 const RECORD_BYTES_USUAL: usize = 4 << 10;
+
+/// The size of a record without its key, its value and its form.
+const RECORD_HEAD_BYTES: usize = 44;
 
 /// The loader decompresses a chunk in one step, so its values may be at most this many times larger than it.
 const EXPANSION_MAX: usize = 8;
@@ -32,6 +35,21 @@ enum Next {
     Records(Option<Position>),
     Trailer,
     Nothing,
+}
+
+/// What a writer does with the values that are on disk.
+#[derive(Clone, Debug)]
+enum OnDisk {
+    /// It reads them, which blocks.
+    Read,
+    /// It refers to them, as a checkpoint does.
+    Referred,
+    /// It gets them from a node, which reads ahead.
+    Supplied {
+        stored: BTreeMap<Position, Vec<u8>>,
+        /// The last record that [`SnapshotWriter::wanted`] has passed.
+        requested: Option<Position>,
+    },
 }
 
 /// Writes a state as a snapshot, chunk by chunk. The bytes depend on how the member has compressed its values.
@@ -48,6 +66,7 @@ pub struct SnapshotWriter {
     leases_written: usize,
     /// The number of records written so far.
     records_written: usize,
+    on_disk: OnDisk,
 }
 
 impl SnapshotWriter {
@@ -65,7 +84,61 @@ impl SnapshotWriter {
             records_bytes: 0,
             leases_written: 0,
             records_written: 0,
+            on_disk: OnDisk::Read,
         }
+    }
+
+    /// Makes it write a checkpoint, which refers to the value files of the state.
+    pub(crate) fn referring(self) -> SnapshotWriter {
+        SnapshotWriter { on_disk: OnDisk::Referred, ..self }
+    }
+
+    /// Makes it safe for a step: it reads no value file, and needs [`SnapshotWriter::supply`] instead.
+    pub(crate) fn supplied(self) -> SnapshotWriter {
+        SnapshotWriter { on_disk: OnDisk::Supplied { stored: BTreeMap::new(), requested: None }, ..self }
+    }
+
+    /// Returns the unwritten records that a chunk of `about_bytes` has at most.
+    fn ahead(&self, about_bytes: usize) -> impl Iterator<Item = &Record> {
+        let (after, bytes_max) = match self.next {
+            _ if !self.view.has_value_files() => (None, 0),
+            Next::Header | Next::Auth(_) | Next::Leases(_) => (None, about_bytes.max(1)),
+            Next::Records(after) => (after, about_bytes.max(1)),
+            Next::Trailer | Next::Nothing => (None, 0),
+        };
+        let mut bytes = 0;
+        self.view.store.mvcc.records_after(after).take_while(move |record| {
+            let is_within = bytes < bytes_max;
+            bytes += RECORD_HEAD_BYTES + record.key().len() + record.stored_len();
+            is_within
+        })
+    }
+
+    /// Returns the records on disk within the next `ahead_bytes`, each only once.
+    pub(crate) fn wanted(&mut self, ahead_bytes: usize) -> Vec<Record> {
+        let OnDisk::Supplied { requested, .. } = self.on_disk else { return Vec::new() };
+        let is_wanted = |record: &&Record| record.is_on_disk() && Some(record.at()) > requested;
+        let wanted: Vec<Record> = self.ahead(ahead_bytes).filter(is_wanted).cloned().collect();
+        if let (OnDisk::Supplied { requested, .. }, Some(last)) = (&mut self.on_disk, wanted.last()) {
+            *requested = Some(last.at());
+        }
+        wanted
+    }
+
+    /// Takes the value or frame of a record that was [`SnapshotWriter::wanted`].
+    pub(crate) fn supply(&mut self, record: &Record, bytes: Vec<u8>) {
+        let is_own = self.view.store.mvcc.history.get(record.at()).is_some_and(|own| own.is_same(record));
+        if let OnDisk::Supplied { stored, .. } = &mut self.on_disk
+            && is_own
+        {
+            stored.insert(record.at(), bytes);
+        }
+    }
+
+    /// Returns whether the next chunk lacks a value that has not been supplied yet.
+    pub(crate) fn is_blocked(&self, about_bytes: usize) -> bool {
+        let (OnDisk::Supplied { stored, .. }, Next::Records(_)) = (&self.on_disk, &self.next) else { return false };
+        self.ahead(about_bytes).any(|record| record.is_on_disk() && !stored.contains_key(&record.at()))
     }
 
     /// Returns the metadata of the snapshot being written.
@@ -85,7 +158,18 @@ impl SnapshotWriter {
     }
 
     /// Returns the next chunk, or `None` after the last one. A chunk exceeds `about_bytes` by at most one record.
+    ///
+    /// # Panics
+    /// Panics if a value on disk cannot be read.
     pub fn next_chunk(&mut self, about_bytes: usize) -> Option<Bytes> {
+        self.try_next_chunk(about_bytes).unwrap_or_else(|value| panic!("cannot read {value}"))
+    }
+
+    /// Like [`SnapshotWriter::next_chunk`], for a state that may have value files.
+    ///
+    /// # Errors
+    /// Fails if a value cannot be read. The writer must not be used after that.
+    pub fn try_next_chunk(&mut self, about_bytes: usize) -> Result<Option<Bytes>, Box<Unreadable>> {
         // A chunk may exceed `about_bytes` by one record.
         let mut chunk = Encoder::with_capacity(self.bytes_left_max().min(about_bytes + RECORD_BYTES_USUAL));
         chunk.u32(0);
@@ -94,15 +178,15 @@ impl SnapshotWriter {
             Next::Header => self.header(&mut chunk),
             Next::Auth(written) => self.auth(&mut chunk, written, about_bytes),
             Next::Leases(after) => self.leases(&mut chunk, after, about_bytes),
-            Next::Records(after) => self.records(&mut chunk, after, about_bytes),
+            Next::Records(after) => self.records(&mut chunk, after, about_bytes)?,
             Next::Trailer => self.trailer(&mut chunk),
-            Next::Nothing => return None,
+            Next::Nothing => return Ok(None),
         }
         self.chunk += 1;
         if let Next::Records(Some(last)) = self.next {
             self.view.release_through(last);
         }
-        Some(seal(chunk))
+        Ok(Some(seal(chunk)))
     }
 
     /// Returns an upper bound on the size of the next chunk, so that its buffer is not allocated larger than needed.
@@ -121,11 +205,22 @@ impl SnapshotWriter {
         assert_eq!(self.chunk, 0, "the header is the first chunk");
         let store = &self.view.store;
         chunk.u8(ChunkKind::Header as u8);
+        let files = &store.mvcc.history.files;
+        if !files.is_empty() {
+            chunk.bytes.extend_from_slice(MAGIC_WITH_VALUE_FILES);
+            let count = if matches!(self.on_disk, OnDisk::Referred) { files.totals.files } else { 0 };
+            chunk.u32(u32::try_from(count).expect("fewer files than 2^32"));
+            for used in files.iter().take(count as usize) {
+                chunk.u64(used.file.number);
+                chunk.u64(used.file.size_bytes);
+                chunk.string(used.file.key.as_ref().map_or(&[], |(envelope, _)| envelope));
+            }
+        }
         if let Some(standby) = &store.standby {
             chunk.bytes.extend_from_slice(MAGIC_OF_STANDBY);
             chunk.string(&standby.encode_to_vec());
         }
-        let is_compressed = store.mvcc.history.has_compressed();
+        let is_compressed = store.mvcc.history.has_compressed() || !files.is_empty();
         let all_know = is_compressed || store.settled.version > 1 || store.auth.is_used();
         let without_users = if all_know { MAGIC } else { MAGIC_OF_VERSION_1 };
         let plain = if store.auth.is_used() { MAGIC_WITH_USERS } else { without_users };
@@ -208,31 +303,44 @@ impl SnapshotWriter {
         }
     }
 
-    fn records(&mut self, chunk: &mut Encoder, after: Option<Position>, about_bytes: usize) {
+    fn records(
+        &mut self,
+        chunk: &mut Encoder,
+        mut after: Option<Position>,
+        about_bytes: usize,
+    ) -> Result<(), Box<Unreadable>> {
         chunk.u8(ChunkKind::Records as u8);
-        let mvcc = &self.view.store.mvcc;
-        let (mut previous, mut expanded_bytes) = (after, 0);
-        let mut write = |record: &Record, is_retained: bool| {
-            assert!(previous < Some(record.at()), "records are written in order, each once");
-            previous = Some(record.at());
-            encode_record(chunk, record);
-            if mvcc.history.has_compressed() {
-                encode_form(chunk, record, is_retained);
+        let history = &self.view.store.mvcc.history;
+        let has_files = !history.files.is_empty();
+        let mut expanded_bytes = 0;
+        let mut retained = history.bases.retained_after(after).peekable();
+        let mut records = self.view.store.mvcc.records_after(after).peekable();
+        while let Some(next) = records.peek().map(|record| record.at()) {
+            let base = retained.next_if(|base| base.at() < next);
+            let record = base.or_else(|| records.next()).expect("it was peeked at");
+            assert!(after.replace(record.at()) < Some(record.at()), "records are written in order, each once");
+            let contents = record.stored_contents();
+            if let (Some(location), OnDisk::Referred) = (record.location(), &self.on_disk) {
+                encode_record(chunk, &contents);
+                encode_reference(chunk, record, location);
+            } else {
+                let read = self.on_disk.take(record)?;
+                encode_record(chunk, &Contents { value: read.as_deref().unwrap_or(contents.value), ..contents });
+                if has_files || history.has_compressed() {
+                    let is_base = has_files && history.bases.has_dependents(record.at());
+                    encode_form(chunk, record, base.is_some(), is_base);
+                }
+                expanded_bytes += record.value_len();
             }
-            self.records_written += usize::from(!is_retained);
+            self.records_written += usize::from(base.is_none());
             self.records_bytes += record.stored_bytes();
-            expanded_bytes += record.value_len();
-            let is_full = chunk.bytes.len().max(expanded_bytes / EXPANSION_MAX) >= about_bytes;
-            if is_full { ControlFlow::Break(record.at()) } else { ControlFlow::Continue(()) }
-        };
-        let mut retained = mvcc.history.bases.retained_after(after).peekable();
-        let cut = mvcc.records_after(after).try_for_each(|record| {
-            while let Some(base) = retained.next_if(|base| base.at() < record.at()) {
-                write(base, true)?;
+            if chunk.bytes.len().max(expanded_bytes / EXPANSION_MAX) >= about_bytes {
+                self.next = Next::Records(after);
+                return Ok(());
             }
-            write(record, false)
-        });
-        self.next = cut.break_value().map_or(Next::Trailer, |last| Next::Records(Some(last)));
+        }
+        self.next = Next::Trailer;
+        Ok(())
     }
 
     fn trailer(&mut self, chunk: &mut Encoder) {
@@ -243,6 +351,19 @@ impl SnapshotWriter {
         chunk.u64(self.view.store.leases.len() as u64);
         chunk.u64(self.view.store.mvcc.len() as u64);
         chunk.u128(self.view.digest().0);
+    }
+}
+
+impl OnDisk {
+    /// Returns the value or frame of a record, if it is on disk.
+    fn take(&mut self, record: &Record) -> Result<Option<Vec<u8>>, Box<Unreadable>> {
+        match self {
+            _ if !record.is_on_disk() => Ok(None),
+            OnDisk::Supplied { stored, .. } => {
+                Ok(Some(stored.remove(&record.at()).expect("the writer is not blocked")))
+            }
+            OnDisk::Read | OnDisk::Referred => record.read_stored().map(Some),
+        }
     }
 }
 

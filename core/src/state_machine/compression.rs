@@ -1,6 +1,6 @@
 //! Compresses cold values. This is local to a member: it changes no digest, hash, logical size or response.
 //!
-//! The compressor examines each record once, in write order, and leaves it in one of these forms:
+//! The compressor examines each record in memory once, in write order, and leaves it in one of these forms:
 //!
 //! - **Plain**, if it is short or incompressible, or if it becomes a *template* for similar values of other keys.
 //! - **Compressed** against the most similar template, or alone.
@@ -68,7 +68,7 @@ impl CompressedSlice {
     pub(super) fn store(self, mvcc: &mut Mvcc) -> Compressed {
         let mut compressed = Compressed::default();
         for record in &self.records {
-            if mvcc.history.get(record.at()).is_none() {
+            if mvcc.history.get(record.at()).is_none_or(Record::is_on_disk) {
                 continue;
             }
             mvcc.history.skip_to(record.at());
@@ -116,7 +116,9 @@ impl Compressor {
     /// Examines records until one has a compressed form, or until only `until_bytes` are unexamined.
     fn next(&mut self, history: &mut History, until_bytes: u64) -> Option<Record> {
         let min = self.value_bytes_min;
-        let is_candidate = |it: &Record| it.encoded_len() >= min && (min..=VALUE_BYTES_MAX).contains(&it.value_len());
+        let is_candidate = |it: &Record| {
+            it.encoded_len() >= min && (min..=VALUE_BYTES_MAX).contains(&it.value_len()) && !it.is_on_disk()
+        };
         while history.unexamined_bytes() > until_bytes {
             let record = history.examine(history.unexamined_bytes() - until_bytes, is_candidate);
             if let Some(record) = record.filter(is_candidate).and_then(|it| self.compress(history, &it)) {
@@ -157,7 +159,7 @@ impl Compressor {
     ) -> Option<(Vec<u8>, Option<&'a Record>)> {
         let value = record.value();
         // A snapshot may have replaced the store since the template was chosen.
-        let find = |at| history.base_at(at).filter(|base| base.frames() == 0 && is_suitable(base, record));
+        let find = |at| history.base_at(at).filter(|base| base.frames() == 0 && is_suitable(history, base, record));
         let sketch = Sketch::of(&value);
         let nearest = self.templates.nearest(&sketch, |at| find(at).is_some());
         if self.templates.is_due(&sketch, nearest.as_deref(), value.len()) {
@@ -178,11 +180,14 @@ fn anchor<'a>(history: &'a History, record: &Record) -> Option<&'a Record> {
         Some(base) if base.key() == record.key() => history.get(base.at())?,
         _ => previous,
     };
-    (!anchor.is_tombstone() && is_suitable(anchor, record)).then_some(anchor)
+    (!anchor.is_tombstone() && is_suitable(history, anchor, record)).then_some(anchor)
 }
 
 /// Returns whether `record` may depend on `base`. The limit on its length bounds the time of a read, and the memory
-/// that a short value can keep from being freed.
-fn is_suitable(base: &Record, record: &Record) -> bool {
-    base.at() < record.at() && base.frames() < FRAMES_MAX && base.value_len() <= 2 * record.value_len()
+/// that a short value can keep from being freed. A record that is due for a value file must not be kept in memory.
+fn is_suitable(history: &History, base: &Record, record: &Record) -> bool {
+    (history.place_next..record.at()).contains(&base.at())
+        && !base.is_on_disk()
+        && base.frames() < FRAMES_MAX
+        && base.value_len() <= 2 * record.value_len()
 }

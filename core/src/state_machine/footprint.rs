@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::mvcc::ReadAt;
 use super::store::Store;
-use super::txn::{SCAN_BYTES_PER_KEY, orders_values, scan_cost, value_operand};
+use super::txn::{self, SCAN_BYTES_PER_KEY, orders_values, scan_cost, value_operand};
 use super::{Command, Put, Record, StoreView};
 use crate::contract::{ReadRequest, Response};
 use crate::key_range::KeyRange;
@@ -236,7 +236,11 @@ fn for_each_read(request: &pb::InternalRaftRequest, mut each: impl FnMut(&Read<'
         each(&Read::of_previous(&delete.key, &delete.range_end));
     }
     let Some(txn) = &request.txn else { return };
-    for_each_op(txn, &mut |op| match op {
+    for_each_op(txn, &mut |op| for_read_of(op, &mut each));
+}
+
+fn for_read_of(op: &Op, each: &mut impl FnMut(&Read<'_>)) {
+    match op {
         Op::RequestRange(range) => each(&Read {
             key: &range.key,
             range_end: &range.range_end,
@@ -247,7 +251,42 @@ fn for_each_read(request: &pb::InternalRaftRequest, mut each: impl FnMut(&Read<'
         Op::RequestPut(put) if put.prev_kv => each(&Read::of_previous(&put.key, &Bytes::new())),
         Op::RequestDeleteRange(delete) if delete.prev_kv => each(&Read::of_previous(&delete.key, &delete.range_end)),
         _ => {}
-    });
+    }
+}
+
+/// Returns whether the response to a short entry needs a value on disk. A read in a branch that is not taken, such as
+/// the one in each update of Kubernetes, does not count, if the compares cost at most `compared_keys_max`.
+fn responds_from_disk(command: &Command<'_>, view: &StoreView, compared_keys_max: u64) -> bool {
+    let Command::Request(request) = command else { return false };
+    let is_on_disk = |read: &Read<'_>| {
+        let mut is_found = read.is_of_past;
+        view.store.mvcc.visit(&KeyRange::new(read.key, read.range_end), ReadAt::Latest, |record| {
+            is_found |= record.is_on_disk();
+            !is_found
+        });
+        is_found && read.needs_values
+    };
+    let mut may_need = false;
+    for_each_read(request, |read| may_need = may_need || is_on_disk(read));
+    let Some(txn) = &request.txn else { return may_need };
+    if !may_need || apply_cost(command, view, compared_keys_max).is_none() {
+        return may_need;
+    }
+    let Ok(path) = txn::decide(&view.store, txn, &mut 0) else { return true };
+    let mut needs = false;
+    for_each_chosen(txn, &mut path.into_iter(), &mut |op| for_read_of(op, &mut |read| needs |= is_on_disk(read)));
+    needs
+}
+
+/// Like [`for_each_op`], for the branches on `path`.
+fn for_each_chosen(txn: &pb::TxnRequest, path: &mut impl Iterator<Item = bool>, each: &mut impl FnMut(&Op)) {
+    let succeeded = path.next().expect("the path has a turn for every transaction");
+    for op in txn::branch(txn, succeeded).iter().flat_map(|op| &op.request) {
+        match op {
+            Op::RequestTxn(nested) => for_each_chosen(nested, path, each),
+            _ => each(op),
+        }
+    }
 }
 
 /// Returns what the puts in all branches of a transaction may add to its own range operations.
@@ -264,11 +303,13 @@ fn own_growth(command: &Command<'_>) -> Growth {
 }
 
 /// Returns the request by which the driver computes an entry's response from `view`, if its range operations and
-/// previous values may cost more than `keys_max` keys. An entry that `is_sliced` leaves all of them to the driver.
+/// previous values may cost more than `keys_max` keys, or are on disk. An entry that `is_sliced` leaves all of them to
+/// the driver. It must have been prepared in slices of `slice_keys`.
 pub(crate) fn long_read(
     command: &Command<'_>,
     view: &StoreView,
     keys_max: u64,
+    slice_keys: u64,
     is_sliced: bool,
 ) -> Option<ReadRequest> {
     let Command::Request(request) = command else { return None };
@@ -280,7 +321,7 @@ pub(crate) fn long_read(
         let (own, mut estimate) = (own_growth(command), Estimate { view, keys_left: keys_max });
         for_each_read(request, |read| is_long = is_long || estimate.read(read, own).is_none());
     }
-    if !is_long {
+    if !is_long && !(reads > 0 && view.has_value_files() && responds_from_disk(command, view, slice_keys.max(1))) {
         return None;
     }
     request.delete_range.clone().map(ReadRequest::DeleteRange).or_else(|| request.txn.clone().map(ReadRequest::Txn))

@@ -85,7 +85,8 @@ fn rules_out(store: &Mvcc, record: &Record) -> bool {
 }
 
 fn have_same_value(ours: &Mvcc, theirs: &Mvcc, key: &[u8]) -> bool {
-    let contents = |store: &Mvcc| store.get(key, ReadAt::Latest).map(|it| (it.lease(), it.value().into_owned()));
+    // A value that cannot be read differs, because the error names its place.
+    let contents = |store: &Mvcc| store.get(key, ReadAt::Latest).map(|it| (it.lease(), it.try_value().map(Vec::from)));
     contents(ours) == contents(theirs)
 }
 

@@ -9,6 +9,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use super::mvcc::{Mvcc, ReadAt};
 use super::record::{Position, Record};
 use super::store::Store;
+use super::value_file::Unreadable;
 use crate::contract::Status;
 use crate::key_range::KeyRange;
 use crate::proto::mvccpb;
@@ -132,6 +133,12 @@ pub(crate) fn store_record(record: &Record, out: &mut Vec<u8>) -> usize {
     };
     stored.encode(out).expect("a `Vec` grows");
     key_bytes
+}
+
+/// Like [`store_record`], for a value that may be on disk.
+pub(crate) fn try_store_record(record: &Record, out: &mut Vec<u8>) -> Result<usize, Box<Unreadable>> {
+    let _held = record.load()?;
+    Ok(store_record(record, out))
 }
 
 fn store_position(Position { revision, sub }: Position, out: &mut Vec<u8>) {

@@ -3,10 +3,11 @@
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-use im::OrdMap;
+use im::{OrdMap, OrdSet};
 
 use super::compression::Bases;
-use super::record::{Contents, Lineage, Position, Prepared, Record};
+use super::record::{Contents, Lineage, Position, Prepared, REFERENCE_BYTES, Record};
+use super::value_file::ValueFiles;
 use crate::digest::Digest;
 use crate::types::Revision;
 
@@ -34,16 +35,24 @@ pub(crate) struct History {
     /// The bytes that compression saves, relative to `logical_bytes`.
     saved_bytes: u64,
     pub(crate) bases: Bases,
-    /// The compressor has examined the records before this position, and their form is final. The others are plain.
+    /// The compressor has examined the records before this position. The others are not compressed.
     pub(crate) compress_next: Position,
     /// The encoded size of the records from `compress_next` on.
     unexamined_bytes: u64,
+    pub(crate) files: ValueFiles,
+    /// The large values before this position are on disk, except for those in `passed`.
+    pub(crate) place_next: Position,
+    /// The encoded size of the records from `place_next` on.
+    unplaced_bytes: u64,
+    /// The records before `place_next` that are in memory because they were bases, or were repaired.
+    pub(crate) passed: OrdSet<Position>,
 }
 
 impl History {
     /// Returns a history without records, with the digest and the sizes of this one.
     pub(super) fn unloaded(&self) -> History {
-        let History { digest, logical_bytes, saved_bytes, compress_next, .. } = *self;
+        let History { digest, logical_bytes, compress_next, .. } = *self;
+        let saved_bytes = self.saved_bytes + self.files.totals.value_bytes;
         History { digest, logical_bytes, saved_bytes, compress_next, ..History::default() }
     }
 
@@ -58,9 +67,8 @@ impl History {
         let lineage = previous.map_or(Lineage::default(), |previous| self.lineage_after(previous));
         let prepared = prepared.unwrap_or_else(|| Prepared::Digest(contents.digest()));
         let (record, digest) = prepared.into_record(contents, lineage);
-        self.count_compressed(&record);
+        self.count_form(&record, at);
         self.digest = self.digest.with(digest);
-        self.unexamined_bytes += self.unexamined_bytes_of(&record, at);
         self.logical_bytes += record.logical_bytes();
         self.len += 1;
         if self.last.1.is_empty() || self.last.1.len() >= ROW {
@@ -73,28 +81,65 @@ impl History {
         record
     }
 
-    fn count_compressed(&mut self, record: &Record) {
+    /// Adds a record to the totals that depend on its form.
+    fn count_form(&mut self, record: &Record, at: Position) {
         self.saved_bytes += saved_bytes(record);
+        self.unexamined_bytes += self.unexamined_bytes_of(record, at);
+        self.unplaced_bytes += self.unplaced_bytes_of(record, at);
         self.bases.acquire(record);
+        self.files.acquire(record);
+    }
+
+    /// Undoes [`History::count_form`], except for the record's base.
+    fn discount_form(&mut self, record: &Record, at: Position) {
+        self.saved_bytes -= saved_bytes(record);
+        self.unexamined_bytes -= self.unexamined_bytes_of(record, at);
+        self.unplaced_bytes -= self.unplaced_bytes_of(record, at);
+        self.files.release(record);
+        if at < self.place_next {
+            self.passed.remove(&at);
+        }
+    }
+
+    fn unplaced_bytes_of(&self, record: &Record, at: Position) -> u64 {
+        if at >= self.place_next { record.encoded_len() as u64 } else { 0 }
     }
 
     fn unexamined_bytes_of(&self, record: &Record, at: Position) -> u64 {
         if at >= self.compress_next { record.encoded_len() as u64 } else { 0 }
     }
 
-    /// Replaces a record that was just examined by its compressed form.
-    pub(super) fn replace(&mut self, compressed: &Record) {
-        assert_eq!(compressed.at().next(), self.compress_next, "no record depends on the one that is replaced");
-        self.set(compressed);
-        self.count_compressed(compressed);
+    /// Replaces a record by another form of it.
+    pub(super) fn replace(&mut self, record: &Record) {
+        let at = record.at();
+        assert!(!self.bases.has_dependents(at), "no record depends on the one that is replaced");
+        let former = self.set(record);
+        self.discount_form(&former, at);
+        self.count_form(record, at);
+        self.bases.release(&former);
+        if at < self.place_next && !record.is_on_disk() {
+            self.passed.insert(at);
+        }
     }
 
-    /// Replaces the record at the position of `record`, and leaves the totals as they are.
-    pub(super) fn set(&mut self, record: &Record) {
+    /// Advances `place_next` to `end`.
+    pub(crate) fn place_until(&mut self, end: Position) {
+        let passed_bytes: usize = self.range(self.place_next..end).map(Record::encoded_len).sum();
+        self.unplaced_bytes -= passed_bytes as u64;
+        self.place_next = end;
+    }
+
+    /// Returns the size of the records that have not been considered for a value file yet.
+    pub(crate) fn unplaced_bytes(&self) -> u64 {
+        self.unplaced_bytes
+    }
+
+    /// Replaces the record at the position of `record`, and returns the former one. Leaves the totals as they are.
+    pub(super) fn set(&mut self, record: &Record) -> Record {
         let at = record.at();
         let row = if at >= self.last.0 { &mut self.last.1 } else { self.rows.get_prev_mut(&at).expect("it exists").1 };
         let index = index_in_row(row, at).expect("it exists");
-        Arc::make_mut(row)[index] = record.clone();
+        std::mem::replace(&mut Arc::make_mut(row)[index], record.clone())
     }
 
     /// Advances `compress_next` by one record or more: past the first that `is_candidate`, or by about `bytes`. Returns
@@ -138,8 +183,13 @@ impl History {
         self.logical_bytes.unsigned_abs() - self.saved_bytes + self.bases.retained_bytes()
     }
 
+    /// Like [`History::stored_bytes`], with a reference in place of each value on disk.
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        self.stored_bytes() - self.files.totals.value_bytes + self.files.totals.values * REFERENCE_BYTES
+    }
+
     /// The record at `at`, if it is still there.
-    pub(super) fn get(&self, at: Position) -> Option<&Record> {
+    pub(crate) fn get(&self, at: Position) -> Option<&Record> {
         let row = if at >= self.last.0 { &self.last.1 } else { self.rows.get_prev(&at)?.1 };
         row.get(index_in_row(row, at)?)
     }
@@ -183,8 +233,7 @@ impl History {
         self.len -= 1;
         self.digest = self.digest.without(record.digest());
         self.logical_bytes -= record.logical_bytes();
-        self.saved_bytes -= saved_bytes(&record);
-        self.unexamined_bytes -= self.unexamined_bytes_of(&record, at);
+        self.discount_form(&record, at);
         let tombstone_bytes = record.is_tombstone().then(|| record.logical_bytes());
         self.bases.on_swept(record);
         tombstone_bytes
@@ -263,6 +312,7 @@ impl History {
         let mut before = Position::default();
         let mut saved = 0;
         let mut unexamined = 0;
+        let mut unplaced = 0;
         let last = (!self.last.1.is_empty()).then_some((&self.last.0, &self.last.1));
         for (first, row) in self.rows.iter().chain(last) {
             assert!((1..=ROW).contains(&row.len()) && row[0].at() >= *first, "rows are neither empty nor too long");
@@ -273,16 +323,21 @@ impl History {
                 logical_bytes += record.logical_bytes();
                 saved += saved_bytes(record);
                 unexamined += self.unexamined_bytes_of(record, before);
+                unplaced += self.unplaced_bytes_of(record, before);
             }
         }
         assert_eq!((self.len, self.logical_bytes), (len, logical_bytes), "number and size are those of the records");
         assert_eq!((self.saved_bytes, self.unexamined_bytes), (saved, unexamined), "so are the stored sizes");
+        assert_eq!(self.unplaced_bytes, unplaced, "so is the size after the last value file");
+        let is_resident = |at: &Position| self.get(*at).is_some_and(|record| !record.is_on_disk());
+        assert!(self.passed.iter().all(|at| *at < self.place_next && is_resident(at)), "passed records are in memory");
+        self.files.verify(self.range(..));
         self.bases.verify(self.range(..), |at| self.base_at(at));
     }
 }
 
 fn saved_bytes(record: &Record) -> u64 {
-    record.frame().map_or(0, |frame| (record.value_len() - frame.bytes.len()) as u64)
+    (record.value_len() - record.stored_len()) as u64
 }
 
 /// Returns the index in `row` of the record at position `at`.

@@ -18,6 +18,7 @@ mod invariants;
 pub(crate) mod lease;
 pub(crate) mod members;
 pub(crate) mod mvcc;
+pub(crate) mod needs;
 mod packed;
 mod plain_put;
 mod put;
@@ -30,6 +31,7 @@ mod standby;
 pub(crate) mod store;
 mod succession;
 pub(crate) mod txn;
+pub(crate) mod value_file;
 mod view;
 
 #[cfg(test)]
@@ -54,6 +56,8 @@ pub use sliced::Slice;
 #[doc(hidden)]
 pub use standby::PLACEHOLDER_TTL_S;
 pub(crate) use succession::Succession;
+#[doc(hidden)]
+pub use value_file::{ReadError, Unreadable, ValuesOnDisk, parse_value_file_name, value_file_name};
 pub use view::StoreView;
 
 pub use crate::key_range::KeyRange;
@@ -63,8 +67,12 @@ use crate::contract::{Response, Status};
 use crate::digest::Digest;
 use crate::types::{ClusterId, LeaseId, LogIndex};
 use members::Members;
+use needs::{Held, Needs};
 use sliced::SlicedEntry;
 use store::{Settled, Store};
+
+/// The slice in which a tool applies an entry, which bounds the values that it holds.
+const TOOL_SLICE_KEYS: u64 = 1_000;
 
 /// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq)]
@@ -188,17 +196,66 @@ impl StateMachine {
     /// Does one slice of the work of the next entry, if that may cost more than `keys_max` keys. Call this with the
     /// same `command` until [`Slice::is_last`], and then apply it. Until then, views and the digest do not change.
     pub fn prepare(&mut self, command: &Command<'_>, keys_max: u64) -> Slice {
+        self.prepare_holding(command, keys_max, &|_| true).expect("no value is missing")
+    }
+
+    /// Like [`StateMachine::prepare`], for a store that may have values on disk.
+    ///
+    /// # Errors
+    /// Returns the records that must be fetched first, because `is_held` rejects them. Those of the last slice must
+    /// be held until the entry is applied.
+    pub(crate) fn prepare_holding(
+        &mut self,
+        command: &Command<'_>,
+        keys_max: u64,
+        is_held: &dyn Fn(&Record) -> bool,
+    ) -> Result<Slice, Vec<Record>> {
         let keys_max = keys_max.max(1);
+        let mut cost_keys = None;
         if self.sliced.is_none() {
-            if let Some(cost_keys) = footprint::apply_cost(command, &self.view, keys_max) {
-                return Slice { is_last: true, cost_keys, ..Slice::default() };
+            cost_keys = footprint::apply_cost(command, &self.view, keys_max);
+            if cost_keys.is_none() {
+                self.sliced = SlicedEntry::begin(&self.view.store, command).map(Box::new);
             }
-            self.sliced = SlicedEntry::begin(&self.view.store, command).map(Box::new);
         }
-        match &mut self.sliced {
-            Some(sliced) => sliced.advance(keys_max),
-            None => Slice { is_last: true, cost_keys: keys_max, ..Slice::default() },
+        if let Some(sliced) = &mut self.sliced {
+            return sliced.advance(keys_max, is_held);
         }
+        // A costly transaction that is not sliced will be rejected before its compares.
+        if self.view.has_value_files() && (cost_keys.is_some() || command.txn().is_none()) {
+            let mut needs = Needs::new(&self.view.store, u64::MAX);
+            needs.command(command);
+            needs.missing(is_held)?;
+        }
+        Ok(Slice { is_last: true, cost_keys: cost_keys.unwrap_or(keys_max), ..Slice::default() })
+    }
+
+    /// Applies an entry in a tool, which reads values from disk as it needs them.
+    ///
+    /// # Errors
+    /// Fails if one cannot be read. The state is then the one before the entry.
+    pub(crate) fn apply_reading(&mut self, index: LogIndex, command: &Command<'_>) -> Result<(), Box<Unreadable>> {
+        let mut held = Held::default();
+        while self.view.has_value_files() {
+            match self.prepare_holding(command, TOOL_SLICE_KEYS, &|record| held.has(record)) {
+                Ok(slice) if slice.is_last => break,
+                Ok(_) => held.clear(),
+                Err(records) => {
+                    for record in records {
+                        let value = record.try_value().inspect_err(|_| self.sliced = None)?.into_owned();
+                        held.insert(record, value);
+                    }
+                }
+            }
+        }
+        self.apply_for(index, command, Asker::IsElsewhere);
+        Ok(())
+    }
+
+    /// Returns the store, for a change that only affects how this member keeps its records.
+    pub(crate) fn store_mut(&mut self) -> &mut Store {
+        assert!(!self.is_applying(), "the entry's private copy would replace the result");
+        Arc::make_mut(&mut self.view.store)
     }
 
     /// Returns whether an entry is being applied in slices. Its private copy will replace the store, so any other
@@ -215,14 +272,12 @@ impl StateMachine {
     /// Compresses the values in the oldest `bytes` of [`StoreView::unexamined_bytes`]. The replicated state does not
     /// change, but its snapshots then need cluster version 5.
     pub fn compress(&mut self, compressor: &mut Compressor, bytes: u64) -> Compressed {
-        assert!(!self.is_applying(), "the entry's private copy would replace the result");
-        compressor.run(&mut Arc::make_mut(&mut self.view.store).mvcc, bytes)
+        compressor.run(&mut self.store_mut().mvcc, bytes)
     }
 
     /// Stores a slice that was compressed from an earlier copy of the history.
     pub(crate) fn store_compressed(&mut self, slice: compression::CompressedSlice) -> Compressed {
-        assert!(!self.is_applying(), "the entry's private copy would replace the result");
-        slice.store(&mut Arc::make_mut(&mut self.view.store).mvcc)
+        slice.store(&mut self.store_mut().mvcc)
     }
 
     /// Returns [`StoreView::deletion_bytes`], less the tombstones that a partly applied entry has made. Those already

@@ -77,7 +77,7 @@ pub(crate) struct Mvcc {
     live_key_bytes: u64,
     /// The number of records removed since the store was loaded. Only metrics use it; it is not replicated state.
     pub(super) swept_records: u64,
-    /// The stored bytes that their removal freed. It depends on compression, and only paces this member's steps.
+    /// The memory that their removal, and moving values to disk, has freed. It only paces this member's steps.
     pub(super) swept_bytes: u64,
     /// Whether the records were dropped, and only the numbers above are left.
     is_unloaded: bool,
@@ -171,10 +171,31 @@ impl Mvcc {
         })
     }
 
-    /// Replaces a record by its compressed form.
-    pub(super) fn replace(&mut self, compressed: &Record) {
-        self.history.replace(compressed);
-        self.reindex(compressed);
+    /// Replaces a record by another form of it. It must not be a base.
+    pub(crate) fn replace(&mut self, record: &Record) {
+        self.history.replace(record);
+        self.reindex(record);
+    }
+
+    /// Replaces a record by one whose value is on disk, unless it has been swept or has become a base.
+    pub(crate) fn move_to_disk(&mut self, record: &Record) {
+        let at = record.at();
+        if self.history.get(at).is_none() {
+            return;
+        }
+        if self.history.bases.is_needed(at) {
+            return self.pass(at);
+        }
+        let bytes_before = self.history.resident_bytes();
+        self.replace(record);
+        self.swept_bytes += bytes_before.saturating_sub(self.history.resident_bytes());
+    }
+
+    /// Notes that the record at `at` stays in memory for now, if it is still there.
+    pub(crate) fn pass(&mut self, at: Position) {
+        if at < self.history.place_next && self.history.get(at).is_some_and(|record| !record.is_on_disk()) {
+            self.history.passed.insert(at);
+        }
     }
 
     /// Replaces a record by a copy, and also the bases that only it depends on. Returns the copy.
@@ -256,10 +277,11 @@ impl Mvcc {
     pub(crate) fn sweep(&mut self, records: u32) {
         // This runs for every entry, and usually there is nothing to sweep.
         if self.is_sweeping() {
-            let (before, bytes_before) = (self.history.len(), self.history.stored_bytes());
+            let before = self.history.len();
+            let bytes_before = self.history.resident_bytes();
             self.sweep_some(records);
             self.swept_records += (before - self.history.len()) as u64;
-            self.swept_bytes += bytes_before.saturating_sub(self.history.stored_bytes());
+            self.swept_bytes += bytes_before.saturating_sub(self.history.resident_bytes());
         }
     }
 

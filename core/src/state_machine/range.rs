@@ -6,12 +6,16 @@ use super::mvcc::{Mvcc, ReadAt};
 use super::record::Record;
 use super::sort::sort;
 use super::txn::SCAN_BYTES_PER_KEY;
+use super::value_file::{ReadError, Unreadable};
 use crate::contract::Status;
 use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::mvccpb;
 use crate::types::Revision;
+
+/// The cost of a read from the disk, in keys. No thread that serves connections may spend that much at once.
+const DISK_READ_KEYS: usize = 1 << 20;
 
 /// Which of its optional fields a `KeyValue` has in a response.
 #[derive(Clone, Copy, Debug)]
@@ -36,11 +40,11 @@ impl Fields {
         [numbers.create_revision, record.revision(), numbers.version, if self.has_lease { numbers.lease } else { 0 }]
     }
 
-    fn present(self, record: &Record) -> mvccpb::KeyValue {
+    fn present(self, record: &Record) -> Result<mvccpb::KeyValue, Box<Unreadable>> {
         match self {
-            Fields { has_value: true, .. } => record.to_key_value(),
-            Fields { has_lease: true, .. } => record.to_key_only(),
-            Fields { .. } => mvccpb::KeyValue { lease: 0, ..record.to_key_only() },
+            Fields { has_value: true, .. } => record.try_key_value(),
+            Fields { has_lease: true, .. } => Ok(record.to_key_only()),
+            Fields { .. } => Ok(mvccpb::KeyValue { lease: 0, ..record.to_key_only() }),
         }
     }
 }
@@ -64,24 +68,27 @@ impl<R: Borrow<Record>> Selection<R> {
     }
 
     /// Reads the values, and builds the response.
-    pub(crate) fn response(&self, header: Option<pb::ResponseHeader>) -> pb::RangeResponse {
-        let kvs = self.records.iter().map(|record| self.fields.present(record.borrow())).collect();
-        pb::RangeResponse { header, kvs, more: self.more, count: self.count }
+    pub(crate) fn response(&self, header: Option<pb::ResponseHeader>) -> Result<pb::RangeResponse, ReadError> {
+        let mut kvs = Vec::with_capacity(self.records.len());
+        for record in &self.records {
+            kvs.push(self.fields.present(record.borrow())?);
+        }
+        Ok(pb::RangeResponse { header, kvs, more: self.more, count: self.count })
     }
 }
 
 /// Executes a plain `Range`. The response's header carries only the revision.
-pub(crate) fn range(mvcc: &Mvcc, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+pub(crate) fn range(mvcc: &Mvcc, request: &pb::RangeRequest) -> Result<pb::RangeResponse, ReadError> {
     let header = Some(pb::ResponseHeader { revision: mvcc.newest_revision(), ..pb::ResponseHeader::default() });
-    Ok(select(mvcc, request)?.response(header))
+    select(mvcc, request)?.response(header)
 }
 
 /// Finds the records that a range returns. In either order of keys, it visits none beyond the first that it omits.
-pub(crate) fn select<'a>(mvcc: &'a Mvcc, request: &pb::RangeRequest) -> Result<Selection<&'a Record>, Status> {
+pub(crate) fn select<'a>(mvcc: &'a Mvcc, request: &pb::RangeRequest) -> Result<Selection<&'a Record>, ReadError> {
     let at = read_at(mvcc, request.revision)?;
     let keys = KeyRange::new(&request.key, &request.range_end);
     let (mut records, scanned, is_complete) =
-        if request.count_only { Default::default() } else { collect(mvcc, &keys, at, request) };
+        if request.count_only { Default::default() } else { collect(mvcc, &keys, at, request)? };
     let count = if is_complete { scanned } else { mvcc.count(&keys, at) } as i64;
     let more = records.len() > limit_of(request);
     records.truncate(limit_of(request));
@@ -146,6 +153,9 @@ pub(crate) fn value_cost(mvcc: &Mvcc, keys: &KeyRange, at: ReadAt, keys_max: usi
     let mut cost = 0;
     mvcc.visit(keys, at, |record| {
         cost += 1 + record.value_len() / SCAN_BYTES_PER_KEY as usize;
+        if record.is_on_disk() {
+            cost += DISK_READ_KEYS;
+        }
         cost <= keys_max
     });
     cost
@@ -178,32 +188,34 @@ fn collect<'a>(
     keys: &KeyRange,
     at: ReadAt,
     request: &pb::RangeRequest,
-) -> (Vec<&'a Record>, usize, bool) {
+) -> Result<(Vec<&'a Record>, usize, bool), Box<Unreadable>> {
     let (target, descends) = (request.sort_target(), request.sort_order() == SortOrder::Descend);
     let wanted = limit_of(request).saturating_add(1);
     let (stops, filters) = (stops_at_limit(request), has_filters(request));
     // A sort drops all but the best records whenever it has this many. The slack amortizes the sorts of a small limit.
     let kept_max = wanted.saturating_mul(2).max(32);
     let (mut records, mut visited, mut has_stopped) = (Vec::new(), 0, false);
+    let mut sorted = Ok(());
     let each = |record: &'a Record| {
         visited += 1;
         if !filters || passes(record, request) {
             records.push(record);
         }
         if records.len() == kept_max {
-            sort(&mut records, target, descends);
+            sorted = sort(&mut records, target, descends);
             records.truncate(wanted);
         }
         has_stopped = stops && records.len() == wanted;
-        !has_stopped
+        !has_stopped && sorted.is_ok()
     };
     if descends && target == SortTarget::Key {
         mvcc.visit_reverse(keys, at, each);
     } else {
         mvcc.visit(keys, at, each);
     }
-    sort(&mut records, target, descends);
-    (records, visited, !has_stopped)
+    sorted?;
+    sort(&mut records, target, descends)?;
+    Ok((records, visited, !has_stopped))
 }
 
 /// Returns whether the scan may stop at the limit. A sort by anything but the key must see all keys, except that etcd

@@ -1,13 +1,17 @@
 //! MVCC records. A record is one version of one key, or a tombstone.
 
+mod on_disk;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use self::on_disk::Reference;
 use super::compression::codec;
 use super::compression::expanded::Expanded;
 use super::packed::{self, Numbers, Packed};
+use super::value_file::Location;
 use crate::digest::Digest;
 use crate::parts::SHARED_BYTES_MIN;
 use crate::proto::mvccpb;
@@ -112,15 +116,18 @@ pub struct Record(Form);
 enum Form {
     /// The header, the packed metadata, the key and the value, in one allocation.
     Plain(Arc<[u8]>),
-    Compressed(Arc<Compressed>),
+    /// The value is compressed, or on disk. A third variant would make every reference to a record larger.
+    Indirect(Arc<Indirect>),
 }
 
 #[derive(Debug)]
-struct Compressed {
-    /// Like a plain record, with a zstd frame in place of the value.
+struct Indirect {
+    /// Like a plain record, with a zstd frame in place of the value, or nothing if it is on disk.
     data: Arc<[u8]>,
+    /// A value on disk has no base, and is none.
     base: Option<Record>,
-    value_len: usize,
+    location: Option<Location>,
+    value_len: u32,
     /// The record's digest, so that the sweep need not decompress it.
     digest: Digest,
     /// The CRC-32C of the value XOR that of the frame, so that a frame that is corrupted in memory changes HashKV.
@@ -140,6 +147,9 @@ pub(crate) struct Frame<'a> {
 /// The fixed overhead in a record's logical size, on top of its key and value.
 pub(crate) const FLAT_BYTES: usize = 64;
 
+/// What a record whose value is on disk takes beyond that overhead and its key, in memory and at most in a checkpoint.
+pub(crate) const REFERENCE_BYTES: u64 = 112;
+
 /// The size of a record's header: its revision (8 bytes), the offset of its value (4) and the offset of its key (1).
 const HEAD_BYTES: usize = 8 + 4 + 1;
 
@@ -157,7 +167,13 @@ pub(crate) enum Prepared {
     /// A plain record with padded metadata, and its digest.
     Padded(Arc<[u8]>, Digest),
     /// The fields of a compressed record that need its value.
-    Compressed { base: Option<Record>, value_len: usize, digest: Digest, crc_difference: u32 },
+    Compressed {
+        base: Option<Record>,
+        value_len: u32,
+        digest: Digest,
+        crc_difference: u32,
+    },
+    OnDisk(Box<Reference>),
 }
 
 impl Prepared {
@@ -167,7 +183,7 @@ impl Prepared {
         match frame {
             Some(frame) => Prepared::Compressed {
                 base: frame.base.cloned(),
-                value_len: contents.value.len(),
+                value_len: u32::try_from(contents.value.len()).expect("long values are not compressed"),
                 digest,
                 crc_difference: crc32c::crc32c(contents.value) ^ crc32c::crc32c(frame.bytes),
             },
@@ -193,8 +209,12 @@ impl Prepared {
             Prepared::Compressed { base, value_len, digest, crc_difference } => {
                 let data = Record::encode(stored, lineage);
                 let expanded = Expanded::default();
-                let compressed = Compressed { data, base, value_len, digest, crc_difference, expanded };
-                (Record(Form::Compressed(Arc::new(compressed))), digest)
+                let compressed = Indirect { data, base, location: None, value_len, digest, crc_difference, expanded };
+                (Record(Form::Indirect(Arc::new(compressed))), digest)
+            }
+            Prepared::OnDisk(reference) => {
+                let digest = reference.digest;
+                (reference.into_record(stored, lineage), digest)
             }
         }
     }
@@ -221,11 +241,12 @@ impl Record {
     /// Returns a copy that shares no memory with this record, except for its base, unless `base` is a copy of it.
     pub(super) fn deep_copy(&self, base: Option<Record>) -> Record {
         let data = Arc::from(&self.data()[..]);
-        Record(match self.as_compressed() {
+        Record(match self.as_indirect() {
             None => Form::Plain(data),
             Some(it) => {
                 let base = base.or(it.base.clone());
-                Form::Compressed(Arc::new(Compressed { data, base, expanded: Expanded::default(), ..*it }))
+                let location = it.location.clone();
+                Form::Indirect(Arc::new(Indirect { data, base, location, expanded: Expanded::default(), ..*it }))
             }
         })
     }
@@ -262,34 +283,35 @@ impl Record {
     fn data(&self) -> &Arc<[u8]> {
         match &self.0 {
             Form::Plain(data) => data,
-            Form::Compressed(compressed) => &compressed.data,
+            Form::Indirect(indirect) => &indirect.data,
         }
     }
 
     #[inline]
-    fn as_compressed(&self) -> Option<&Compressed> {
-        if let Form::Compressed(compressed) = &self.0 { Some(compressed) } else { None }
+    fn as_indirect(&self) -> Option<&Indirect> {
+        if let Form::Indirect(indirect) = &self.0 { Some(indirect) } else { None }
     }
 
-    /// Returns the compressed value, or `None` if the value is stored as it is.
+    /// Returns the compressed value, or `None` if the value is stored as it is, or on disk.
     #[inline]
     pub(crate) fn frame(&self) -> Option<Frame<'_>> {
-        self.as_compressed().map(|it| Frame { bytes: &it.data[self.value_start()..], base: it.base.as_ref() })
+        let compressed = self.as_indirect().filter(|it| it.location.is_none())?;
+        Some(Frame { bytes: &compressed.data[self.value_start()..], base: compressed.base.as_ref() })
     }
 
-    /// Returns the CRC-32C of a compressed value without decompressing it, or `None` if the value is plain.
-    pub(super) fn value_crc(&self) -> Option<u32> {
-        Some(self.as_compressed()?.crc_difference ^ crc32c::crc32c(self.frame()?.bytes))
+    /// Returns the CRC-32C of the value without decompressing or reading it, or `None` if the value is plain.
+    pub(crate) fn value_crc(&self) -> Option<u32> {
+        self.as_indirect().map(|it| it.crc_difference ^ crc32c::crc32c(&it.data[self.value_start()..]))
     }
 
     /// Returns the record that this one was compressed against.
     pub(crate) fn base(&self) -> Option<&Record> {
-        self.as_compressed()?.base.as_ref()
+        self.as_indirect()?.base.as_ref()
     }
 
-    /// Returns the number of frames that reading the value decompresses.
+    /// Returns the number of frames that reading a value in memory decompresses.
     pub(crate) fn frames(&self) -> usize {
-        self.as_compressed().map_or(0, |it| 1 + it.base.as_ref().map_or(0, Record::frames))
+        self.as_indirect().map_or(0, |it| 1 + it.base.as_ref().map_or(0, Record::frames))
     }
 
     /// Calls `read` with the record's fields. This decompresses a compressed value.
@@ -297,7 +319,7 @@ impl Record {
         read(&Contents { value: &self.value(), ..self.stored_contents() })
     }
 
-    /// Returns the record's fields, with the frame in place of a compressed value.
+    /// Returns the record's fields, with the frame in place of a compressed value, and without a value on disk.
     pub(crate) fn stored_contents(&self) -> Contents<'_> {
         let Numbers { sub, create_revision, version, lease, .. } = self.visible_numbers();
         let at = Position { revision: self.revision(), sub };
@@ -342,16 +364,30 @@ impl Record {
     }
 
     /// The value; empty for a deletion. Each call decompresses a compressed value.
+    ///
+    /// # Panics
+    /// Panics if the value is on disk, and cannot be read. A server uses [`Record::try_value`].
     #[inline]
     pub fn value(&self) -> Cow<'_, [u8]> {
-        let Some(frame) = self.frame() else { return Cow::Borrowed(&self.data()[self.value_start()..]) };
-        Cow::Owned(frame.decompress(self.value_len()).expect("a frame is verified before it is stored"))
+        if let Form::Plain(data) = &self.0 {
+            return Cow::Borrowed(&data[self.value_start()..]);
+        }
+        match self.frame() {
+            Some(frame) => frame.decompress(self.value_len()).expect("a frame is verified before it is stored").into(),
+            None => self.try_value().unwrap_or_else(|value| panic!("cannot read {value}")),
+        }
+    }
+
+    /// Returns the length of the value or of its frame, in memory or on disk.
+    #[inline]
+    pub(crate) fn stored_len(&self) -> usize {
+        self.location().map_or_else(|| self.data().len() - self.value_start(), |location| location.len as usize)
     }
 
     /// Returns the length of the value, in O(1).
     #[inline]
     pub fn value_len(&self) -> usize {
-        self.as_compressed().map_or_else(|| self.data().len() - self.value_start(), |it| it.value_len)
+        self.as_indirect().map_or_else(|| self.data().len() - self.value_start(), |it| it.value_len as usize)
     }
 
     /// Converts the record to a `KeyValue` without its value, in O(1).
@@ -392,7 +428,7 @@ impl Record {
 
     /// Returns the digest of the record's contents, which excludes the lineage.
     pub fn digest(&self) -> Digest {
-        self.as_compressed().map_or_else(|| self.stored_contents().digest(), |it| it.digest)
+        self.as_indirect().map_or_else(|| self.stored_contents().digest(), |it| it.digest)
     }
 
     /// Returns whether two records are byte-identical, which implies equal contents without decoding them. The converse
@@ -408,19 +444,19 @@ impl Record {
     }
 
     /// Returns whether the two records share their memory.
-    pub(super) fn is_same(&self, other: &Record) -> bool {
+    pub(crate) fn is_same(&self, other: &Record) -> bool {
         Arc::ptr_eq(self.data(), other.data())
     }
 
     /// Returns the size of the encoded record. For a plain one, this does not touch its memory.
     #[inline]
-    pub(super) fn encoded_len(&self) -> usize {
+    pub(crate) fn encoded_len(&self) -> usize {
         self.data().len()
     }
 
     /// Returns the logical size less what compression saves. It exceeds the record's size in a snapshot.
     pub(crate) fn stored_bytes(&self) -> u64 {
-        (self.data().len() - self.key_start() + FLAT_BYTES) as u64
+        (self.key().len() + self.stored_len() + FLAT_BYTES) as u64
     }
 
     /// Returns the record's logical size, which is the same on all members: its key and value plus a fixed overhead.
@@ -431,9 +467,12 @@ impl Record {
     /// Converts the record to a `KeyValue`. A deletion has only its key and revision (contract, section 1.2).
     pub fn to_key_value(&self) -> mvccpb::KeyValue {
         let mut key_value = self.to_stored_key_value();
-        if let Some(compressed) = self.as_compressed() {
+        if let Some(compressed) = self.as_indirect() {
+            if compressed.location.is_some() {
+                return self.try_key_value().unwrap_or_else(|value| panic!("cannot read {value}"));
+            }
             let decompress = || self.value().into_owned();
-            let is_shared = compressed.value_len >= SHARED_BYTES_MIN;
+            let is_shared = self.value_len() >= SHARED_BYTES_MIN;
             key_value.value = if is_shared { compressed.expanded.get_or(decompress) } else { decompress().into() };
         }
         key_value

@@ -10,7 +10,7 @@ const LEASE_BYTES: u64 = 128;
 /// The counts that determine how much memory a state takes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Size {
-    /// See [`super::StoreView::stored_bytes`].
+    /// See [`super::StoreView::resident_bytes`].
     pub(crate) stored_bytes: u64,
     /// The number of keys that currently exist, and their total length.
     pub(crate) keys: u64,

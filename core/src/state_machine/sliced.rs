@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::footprint::{kept_cost, key_cost};
 use super::mvcc::ReadAt;
+use super::needs::Needs;
 use super::store::{Store, header};
 use super::{Applied, Asker, Command, Put, Record, txn};
 use crate::contract::{Response, Status};
@@ -89,9 +90,17 @@ impl SlicedEntry {
     }
 
     /// Works until the cost reaches `keys_max`, or nothing is left but [`SlicedEntry::finish`].
-    pub(super) fn advance(&mut self, keys_max: u64) -> Slice {
+    ///
+    /// # Errors
+    /// Returns the values on disk that the slice needs, unless `is_held` accepts them.
+    pub(super) fn advance(&mut self, keys_max: u64, is_held: &dyn Fn(&Record) -> bool) -> Result<Slice, Vec<Record>> {
         let mut slice = Slice::default();
         while slice.cost_keys < keys_max {
+            match self.needs_next(keys_max, slice.cost_keys).missing(is_held) {
+                Err(records) if slice.cost_keys == 0 => return Err(records),
+                Err(_) => break,
+                Ok(()) => {}
+            }
             if let Some(operation) = self.undecided.pop() {
                 self.decide(operation, keys_max, &mut slice);
             } else if let Some(write) = self.writes.pop_front() {
@@ -102,7 +111,23 @@ impl SlicedEntry {
                 break;
             }
         }
-        Slice { is_last: self.undecided.is_empty() && self.writes.is_empty(), ..slice }
+        Ok(Slice { is_last: self.undecided.is_empty() && self.writes.is_empty(), ..slice })
+    }
+
+    /// Returns what the next compare or write reads from disk, in a slice that has cost `cost_keys` so far.
+    fn needs_next(&self, keys_max: u64, mut cost_keys: u64) -> Needs<'_> {
+        let mut needs = Needs::new(&self.store, u64::MAX);
+        match (self.undecided.last(), self.writes.front()) {
+            _ if self.store.mvcc.history.files.is_empty() => {}
+            (Some(Op::RequestTxn(txn)), _) if let Some(first) = txn.compare.first() => {
+                let range = KeyRange::new(&first.key, &first.range_end);
+                let rest = split(&self.store, &range, |it| txn::scan_cost(first, it), keys_max, &mut cost_keys);
+                needs.compare(&pb::Compare { range_end: rest.unwrap_or(first.range_end.clone()), ..first.clone() });
+            }
+            (None, Some(Write::Put(put))) => needs.put(&Put::from(put)),
+            _ => {}
+        }
+        needs
     }
 
     /// Queues a write, or evaluates the next compare of a transaction. Validates the chosen branches after the last.
@@ -147,7 +172,7 @@ impl SlicedEntry {
                 let rest = split(store, &range, |record| key_cost(record.key()), keys_max, cost_keys);
                 let range_end = rest.as_ref().unwrap_or(&request.range_end).clone();
                 let part = pb::DeleteRangeRequest { range_end, ..request.clone() };
-                let mut response = store.delete_range(&part, Asker::IsElsewhere);
+                let mut response = store.delete_range(&part);
                 response.deleted += deleted_before;
                 match rest.map(|key| pb::DeleteRangeRequest { key, ..request }) {
                     Some(rest) => self.writes.push_front(Write::Delete(rest, response.deleted)),
@@ -199,7 +224,7 @@ fn compare_next(store: &Store, compares: &mut Vec<pb::Compare>, keys_max: u64, s
         }
         None => compares.remove(0),
     };
-    txn::holds(store, &part, &mut slice.scanned_keys)
+    txn::holds(store, &part, &mut slice.scanned_keys).expect("its values are held")
 }
 
 /// Adds the cost of the keys in `range` to `cost_keys` until that reaches `keys_max`. Returns the first key left over.

@@ -1,8 +1,10 @@
 //! Sorts the records of a range. Ties keep their order.
 
 use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 
 use super::record::Record;
+use super::value_file::Unreadable;
 use crate::proto::etcdserverpb::range_request::SortTarget;
 
 /// A sort by value decompresses at most this many bytes of values at a time, or [`MERGED_RUNS`] values.
@@ -11,37 +13,45 @@ const RUN_BYTES_MAX: usize = 16 << 20;
 const MERGED_RUNS: usize = 16;
 
 /// Sorts records by `target`. A sort by key does nothing, because the index yields them in either order of keys.
-pub(super) fn sort(records: &mut [&Record], target: SortTarget, descends: bool) {
+pub(super) fn sort(records: &mut [&Record], target: SortTarget, descends: bool) -> Result<(), Box<Unreadable>> {
     let number: fn(&Record) -> i64 = match target {
-        SortTarget::Key => return,
-        SortTarget::Value if descends => return merge_sort(records, |record| Reverse(record.value()), RUN_BYTES_MAX),
-        SortTarget::Value => return merge_sort(records, Record::value, RUN_BYTES_MAX),
+        SortTarget::Key => return Ok(()),
+        SortTarget::Value if descends => {
+            return merge_sort(records, |record| record.try_value().map(Reverse), RUN_BYTES_MAX);
+        }
+        SortTarget::Value => return merge_sort(records, Record::try_value, RUN_BYTES_MAX),
         SortTarget::Version => Record::version,
         SortTarget::Create => Record::create_revision,
         SortTarget::Mod => |record| record.at().revision,
     };
     records.sort_by_cached_key(|record| if descends { !number(record) } else { number(record) });
+    Ok(())
 }
 
 /// Sorts by a `value` that is costly to compute and to keep. It is computed once per record and level of merging.
-fn merge_sort<'a, V: Ord>(records: &mut [&'a Record], value: fn(&'a Record) -> V, run_bytes_max: usize) {
+fn merge_sort<'a, V: Ord>(
+    records: &mut [&'a Record],
+    value: fn(&'a Record) -> Result<V, Box<Unreadable>>,
+    run_bytes_max: usize,
+) -> Result<(), Box<Unreadable>> {
     let bytes: usize = records.iter().map(|record| size_of::<V>() + record.value_len()).sum();
-    if bytes <= run_bytes_max || records.len() <= MERGED_RUNS {
-        return records.sort_by_cached_key(|record| value(record));
+    let is_short = bytes <= run_bytes_max || records.len() <= MERGED_RUNS;
+    let run_len = if is_short { 1 } else { records.len().div_ceil(MERGED_RUNS) };
+    if !is_short {
+        records.chunks_mut(run_len).try_for_each(|run| merge_sort(run, value, run_bytes_max))?;
     }
-    let run_len = records.len().div_ceil(MERGED_RUNS);
-    records.chunks_mut(run_len).for_each(|run| merge_sort(run, value, run_bytes_max));
     let runs = records.to_vec();
-    let head = |index: usize| Reverse((value(runs[index]), index));
-    let mut heads: std::collections::BinaryHeap<_> = (0..runs.len()).step_by(run_len).map(head).collect();
+    let head = |index: usize| value(runs[index]).map(|value| Reverse((value, index)));
+    let mut heads: BinaryHeap<_> = (0..runs.len()).step_by(run_len).map(head).collect::<Result<_, _>>()?;
     for record in records {
         let Reverse((_, index)) = heads.pop().expect("an unfinished run has a head");
         *record = runs[index];
         let next = index + 1;
         if next < runs.len() && !next.is_multiple_of(run_len) {
-            heads.push(head(next));
+            heads.push(head(next)?);
         }
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -60,7 +70,7 @@ mod tests {
             };
             let records: Vec<Record> = values.iter().zip(1..).map(record).collect();
             let (mut found, mut expected) = (Vec::from_iter(&records), Vec::from_iter(&records));
-            merge_sort(&mut found, Record::value, bytes);
+            merge_sort(&mut found, Record::try_value, bytes).expect("they are in memory");
             expected.sort_by_key(|record| record.value());
             prop_assert!(found.iter().map(|record| record.at()).eq(expected.iter().map(|record| record.at())));
         }

@@ -12,6 +12,7 @@ use super::put::Put;
 use super::record::Record;
 use super::size::Size;
 use super::txn;
+use super::value_file::{ReadError, Unreadable};
 use super::{Applied, Asker, LeaseChange};
 use crate::config::PROPORTIONAL_SWEEP_SINCE;
 use crate::contract::{Request, Response, Status};
@@ -94,11 +95,11 @@ impl Store {
         }
         self.check_alarms(request)?;
         if let Some(delete) = &request.delete_range {
-            let response = self.delete_range(delete, asker);
+            let response = self.try_delete_range(delete, asker).map_err(ReadError::into_refusal)?;
             self.mvcc.commit();
             Ok(Response::DeleteRange(response))
         } else if let Some(txn) = &request.txn {
-            txn::txn(self, txn, asker, scanned_keys).map(Response::Txn)
+            txn::txn(self, txn, asker, scanned_keys).map(Response::Txn).map_err(ReadError::into_refusal)
         } else if let Some(compaction) = &request.compaction {
             self.mvcc.compact(compaction.revision)?;
             Ok(Response::Compact(pb::CompactionResponse { header: header(self.mvcc.revision()) }))
@@ -155,7 +156,7 @@ impl Store {
     /// Returns how much of this state is in memory.
     pub(crate) fn size(&self) -> Size {
         Size {
-            stored_bytes: if self.mvcc.is_unloaded() { 0 } else { self.mvcc.history.stored_bytes() },
+            stored_bytes: if self.mvcc.is_unloaded() { 0 } else { self.mvcc.history.resident_bytes() },
             keys: self.mvcc.live_keys(),
             key_bytes: self.mvcc.live_key_bytes(),
             leases: self.leases.len() as u64,
@@ -210,6 +211,13 @@ impl Store {
         previous.filter(|_| put.prev_kv && asker == Asker::Waits)
     }
 
+    /// Like [`Store::put`], outside a step, where a value that the put keeps has not been fetched.
+    pub(crate) fn try_put(&mut self, put: &Put<'_>, asker: Asker) -> Result<Option<Record>, Box<Unreadable>> {
+        let kept = if put.ignore_value { self.previous_on_disk(put.key) } else { None };
+        let _held = kept.map(Record::load).transpose()?;
+        Ok(self.put(put, asker))
+    }
+
     /// Builds the response to the put that was just executed. It is a separate function so that it is built in place.
     #[inline]
     pub(crate) fn put_response(&self, previous: Option<Record>) -> pb::PutResponse {
@@ -217,16 +225,26 @@ impl Store {
         pb::PutResponse { header: header(self.mvcc.newest_revision()), prev_kv }
     }
 
-    /// Executes a range deletion as part of the current transaction.
-    pub(crate) fn delete_range(&mut self, request: &pb::DeleteRangeRequest, asker: Asker) -> pb::DeleteRangeResponse {
+    /// Executes a range deletion as part of the current transaction, and returns no previous values.
+    pub(crate) fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
+        self.try_delete_range(request, Asker::IsElsewhere).expect("it reads no value")
+    }
+
+    /// Like [`Store::delete_range`], with the previous values if `asker` waits for them.
+    pub(super) fn try_delete_range(
+        &mut self,
+        request: &pb::DeleteRangeRequest,
+        asker: Asker,
+    ) -> Result<pb::DeleteRangeResponse, ReadError> {
         let deleted = self.mvcc.delete_range(&KeyRange::new(&request.key, &request.range_end));
         for record in deleted.iter().filter(|record| record.lease() != 0) {
             self.leases.detach(record.key(), record.lease());
         }
         let returns_previous = request.prev_kv && asker == Asker::Waits;
-        let prev_kvs = if returns_previous { deleted.iter().map(|r| r.to_key_value()).collect() } else { Vec::new() };
+        let returned = if returns_previous { &deleted[..] } else { &[] };
+        let prev_kvs = returned.iter().map(Record::try_key_value).collect::<Result<_, _>>()?;
         let deleted = i64::try_from(deleted.len()).expect("fewer keys than 2^63");
-        pb::DeleteRangeResponse { header: header(self.mvcc.newest_revision()), deleted, prev_kvs }
+        Ok(pb::DeleteRangeResponse { header: header(self.mvcc.newest_revision()), deleted, prev_kvs })
     }
 
     fn grant(&mut self, request: &pb::LeaseGrantRequest, changes: &mut Vec<LeaseChange>) -> Result<Response, Status> {

@@ -11,6 +11,7 @@ use super::put::Put;
 use super::range::range;
 use super::record::Record;
 use super::store::{Store, header};
+use super::value_file::{ReadError, Unreadable};
 use crate::contract::Status;
 use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb as pb;
@@ -46,44 +47,53 @@ pub(super) fn orders_values(compare: &pb::Compare) -> bool {
         && matches!(compare.result(), CompareResult::Greater | CompareResult::Less)
 }
 
+/// Returns whether a compare of values needs the bytes of this one, and not only its length.
+pub(super) fn reads_value(compare: &pb::Compare, record: &Record) -> bool {
+    record.value_len() == value_operand(compare).len() || orders_values(compare)
+}
+
 /// Executes a transaction that may write, and adds the number of keys that it scans to `scanned_keys`.
 pub(crate) fn txn(
     store: &mut Store,
     request: &pb::TxnRequest,
     asker: Asker,
     scanned_keys: &mut u64,
-) -> Result<pb::TxnResponse, Status> {
+) -> Result<pb::TxnResponse, ReadError> {
     let path = decide(store, request, scanned_keys)?;
-    let mut response = execute(&mut Writer { store, asker, scanned_keys }, request, &mut path.iter().copied());
+    let mut response = execute(&mut Writer { store, asker, scanned_keys }, request, &mut path.iter().copied())?;
     response.header = header(store.mvcc.newest_revision());
     store.mvcc.commit();
     Ok(response)
 }
 
 /// Executes a transaction that only reads.
-pub(crate) fn read_txn(store: &Store, request: &pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
+pub(crate) fn read_txn(store: &Store, request: &pb::TxnRequest) -> Result<pb::TxnResponse, ReadError> {
     let path = decide(store, request, &mut 0)?;
-    let mut response = execute(&mut Reader(store), request, &mut path.iter().copied());
+    let mut response = execute(&mut Reader(store), request, &mut path.iter().copied())?;
     response.header = header(store.mvcc.revision());
     Ok(response)
 }
 
 /// Evaluates the compares of a transaction, and validates the operations that they choose.
-pub(crate) fn decide(store: &Store, request: &pb::TxnRequest, scanned_keys: &mut u64) -> Result<Path, Status> {
+pub(crate) fn decide(store: &Store, request: &pb::TxnRequest, scanned_keys: &mut u64) -> Result<Path, ReadError> {
     let mut path = Path::new();
-    choose(store, request, &mut path, scanned_keys);
+    choose(store, request, &mut path, scanned_keys)?;
     check(store, request, &mut path.iter().copied())?;
     Ok(path)
 }
 
-fn choose(store: &Store, request: &pb::TxnRequest, path: &mut Path, scanned_keys: &mut u64) {
-    let succeeded = request.compare.iter().all(|compare| holds(store, compare, scanned_keys));
+fn choose(store: &Store, request: &pb::TxnRequest, path: &mut Path, scanned_keys: &mut u64) -> Result<(), ReadError> {
+    let mut succeeded = true;
+    for compare in &request.compare {
+        succeeded = succeeded && holds(store, compare, scanned_keys)?;
+    }
     path.push(succeeded);
     for operation in branch(request, succeeded) {
         if let Some(Op::RequestTxn(nested)) = &operation.request {
-            choose(store, nested, path, scanned_keys);
+            choose(store, nested, path, scanned_keys)?;
         }
     }
+    Ok(())
 }
 
 pub(super) fn branch(request: &pb::TxnRequest, succeeded: bool) -> &[pb::RequestOp] {
@@ -92,23 +102,23 @@ pub(super) fn branch(request: &pb::TxnRequest, succeeded: bool) -> &[pb::Request
 
 /// Evaluates a compare, which must hold for every key in its range. If there is no key, it is evaluated against zeros,
 /// except that a value compare always fails.
-pub(super) fn holds(store: &Store, compare: &pb::Compare, scanned_keys: &mut u64) -> bool {
+pub(super) fn holds(store: &Store, compare: &pb::Compare, scanned_keys: &mut u64) -> Result<bool, Box<Unreadable>> {
     let mut found = false;
-    let mut all = true;
+    let mut all = Ok(true);
     store.mvcc.visit(&KeyRange::new(&compare.key, &compare.range_end), ReadAt::Latest, |record| {
         found = true;
         if !compare.range_end.is_empty() {
             *scanned_keys += scan_cost(compare, record);
         }
         all = matches(compare, Some(record));
-        all
+        matches!(all, Ok(true))
     });
-    if found { all } else { compare.target() != CompareTarget::Value && matches(compare, None) }
+    if found { all } else { Ok(compare.target() != CompareTarget::Value && matches(compare, None)?) }
 }
 
 /// Evaluates a compare for one record. As in etcd, an unknown target compares as equal, an unknown result succeeds, and
 /// an operand of the wrong type counts as zero.
-fn matches(compare: &pb::Compare, record: Option<&Record>) -> bool {
+fn matches(compare: &pb::Compare, record: Option<&Record>) -> Result<bool, Box<Unreadable>> {
     let number = |field: fn(&Record) -> i64| record.map_or(0, field);
     let operand = compare.target_union.as_ref();
     let ordering = match (CompareTarget::try_from(compare.target), operand) {
@@ -122,21 +132,19 @@ fn matches(compare: &pb::Compare, record: Option<&Record>) -> bool {
         (Ok(CompareTarget::Mod), _) => number(|r| r.at().revision).cmp(&0),
         (Ok(CompareTarget::Lease), Some(TargetUnion::Lease(lease))) => number(|r| r.lease()).cmp(lease),
         (Ok(CompareTarget::Lease), _) => number(|r| r.lease()).cmp(&0),
-        (Ok(CompareTarget::Value), _) => {
-            let operand = value_operand(compare);
-            let by_length = record.map_or(0, Record::value_len).cmp(&operand.len());
-            let needs_value = by_length.is_eq() || orders_values(compare);
-            record.filter(|_| needs_value).map_or(by_length, |record| record.value()[..].cmp(operand))
-        }
+        (Ok(CompareTarget::Value), _) => match record {
+            Some(record) if reads_value(compare, record) => record.try_value()?[..].cmp(value_operand(compare)),
+            _ => record.map_or(0, Record::value_len).cmp(&value_operand(compare).len()),
+        },
         (Err(_), _) => Ordering::Equal,
     };
-    match CompareResult::try_from(compare.result) {
+    Ok(match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => ordering == Ordering::Equal,
         Ok(CompareResult::NotEqual) => ordering != Ordering::Equal,
         Ok(CompareResult::Greater) => ordering == Ordering::Greater,
         Ok(CompareResult::Less) => ordering == Ordering::Less,
         Err(_) => true,
-    }
+    })
 }
 
 /// Validates the operations of the chosen branches, and returns the error of the first one that would fail.
@@ -181,9 +189,9 @@ pub(crate) fn check_put(store: &Store, put: &Put<'_>) -> Result<(), Status> {
 
 /// Executes the operations of a transaction, on a mutable or a read-only store.
 trait Executor {
-    fn range(&mut self, request: &pb::RangeRequest) -> pb::RangeResponse;
-    fn put(&mut self, request: &pb::PutRequest) -> pb::PutResponse;
-    fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse;
+    fn range(&mut self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, ReadError>;
+    fn put(&mut self, request: &pb::PutRequest) -> Result<pb::PutResponse, ReadError>;
+    fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> Result<pb::DeleteRangeResponse, ReadError>;
 }
 
 struct Writer<'a> {
@@ -195,64 +203,61 @@ struct Writer<'a> {
 struct Reader<'a>(&'a Store);
 
 impl Executor for Writer<'_> {
-    fn range(&mut self, request: &pb::RangeRequest) -> pb::RangeResponse {
+    fn range(&mut self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, ReadError> {
         let response = match self.asker {
-            Asker::Waits => range_of(self.store, request),
+            Asker::Waits => range(&self.store.mvcc, request)?,
             Asker::IsElsewhere => pb::RangeResponse::default(),
         };
         if !request.range_end.is_empty() {
             *self.scanned_keys += response.count.unsigned_abs();
         }
-        response
+        Ok(response)
     }
 
-    fn put(&mut self, request: &pb::PutRequest) -> pb::PutResponse {
-        let previous = self.store.put(&Put::from(request), self.asker);
-        self.store.put_response(previous)
+    fn put(&mut self, request: &pb::PutRequest) -> Result<pb::PutResponse, ReadError> {
+        let previous = self.store.try_put(&Put::from(request), self.asker)?;
+        let prev_kv = previous.as_ref().map(Record::try_key_value).transpose()?;
+        Ok(pb::PutResponse { prev_kv, ..self.store.put_response(None) })
     }
 
-    fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
-        self.store.delete_range(request, self.asker)
+    fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> Result<pb::DeleteRangeResponse, ReadError> {
+        self.store.try_delete_range(request, self.asker)
     }
 }
 
 impl Executor for Reader<'_> {
-    fn range(&mut self, request: &pb::RangeRequest) -> pb::RangeResponse {
-        range_of(self.0, request)
+    fn range(&mut self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, ReadError> {
+        range(&self.0.mvcc, request)
     }
 
-    fn put(&mut self, _request: &pb::PutRequest) -> pb::PutResponse {
+    fn put(&mut self, _request: &pb::PutRequest) -> Result<pb::PutResponse, ReadError> {
         unreachable!("a transaction with a put is no read")
     }
 
-    fn delete_range(&mut self, _request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
+    fn delete_range(&mut self, _request: &pb::DeleteRangeRequest) -> Result<pb::DeleteRangeResponse, ReadError> {
         unreachable!("a transaction with a deletion is no read")
     }
-}
-
-fn range_of(store: &Store, request: &pb::RangeRequest) -> pb::RangeResponse {
-    range(&store.mvcc, request).expect("the revision was checked before")
 }
 
 fn execute(
     executor: &mut impl Executor,
     request: &pb::TxnRequest,
     path: &mut dyn Iterator<Item = bool>,
-) -> pb::TxnResponse {
+) -> Result<pb::TxnResponse, ReadError> {
     let succeeded = path.next().expect("the path has a turn for every transaction");
     let mut responses = Vec::with_capacity(branch(request, succeeded).len());
     for operation in branch(request, succeeded) {
         let response = match &operation.request {
-            Some(Op::RequestRange(request)) => Some(OpResponse::ResponseRange(executor.range(request))),
-            Some(Op::RequestPut(request)) => Some(OpResponse::ResponsePut(executor.put(request))),
+            Some(Op::RequestRange(request)) => Some(OpResponse::ResponseRange(executor.range(request)?)),
+            Some(Op::RequestPut(request)) => Some(OpResponse::ResponsePut(executor.put(request)?)),
             Some(Op::RequestDeleteRange(request)) => {
-                Some(OpResponse::ResponseDeleteRange(executor.delete_range(request)))
+                Some(OpResponse::ResponseDeleteRange(executor.delete_range(request)?))
             }
-            Some(Op::RequestTxn(nested)) => Some(OpResponse::ResponseTxn(execute(executor, nested, path))),
+            Some(Op::RequestTxn(nested)) => Some(OpResponse::ResponseTxn(execute(executor, nested, path)?)),
             None => None,
         };
         responses.push(pb::ResponseOp { response });
     }
     // Only the outermost transaction fills its header, as in etcd.
-    pb::TxnResponse { header: Some(pb::ResponseHeader::default()), succeeded, responses }
+    Ok(pb::TxnResponse { header: Some(pb::ResponseHeader::default()), succeeded, responses })
 }

@@ -9,6 +9,7 @@ use super::lease::{LeaseRecord, LeaseTime};
 use super::mvcc::ReadAt;
 use super::record::{Position, Record};
 use super::store::Store;
+use super::value_file::ValuesOnDisk;
 use crate::config::USERS_SINCE;
 use crate::contract::Caller;
 use crate::digest::Digest;
@@ -121,7 +122,7 @@ impl StoreView {
         self.store.mvcc.swept_records
     }
 
-    /// Returns the stored bytes that the sweep has freed on this member since the store was loaded.
+    /// Returns the memory that the sweep and value files have freed on this member since the store was loaded.
     #[doc(hidden)]
     pub fn swept_bytes(&self) -> u64 {
         self.store.mvcc.swept_bytes
@@ -239,6 +240,7 @@ impl StoreView {
     /// Returns whether the state has something that release 0.1.0 would misread: compressed values or NOMEMORY.
     pub(crate) fn needs_version_5(&self) -> bool {
         self.store.mvcc.history.has_compressed()
+            || self.has_value_files()
             || self.version() >= crate::config::MEMORY_ALARM_SINCE && self.store.alarms.any(pb::AlarmType::Nomemory)
     }
 
@@ -299,6 +301,38 @@ impl StoreView {
     /// what the records take in a snapshot.
     pub fn stored_bytes(&self) -> u64 {
         self.store.mvcc.history.stored_bytes()
+    }
+
+    /// Returns [`StoreView::stored_bytes`] without the values on disk. It is an upper bound on what the records take
+    /// in a checkpoint.
+    #[doc(hidden)]
+    pub fn resident_bytes(&self) -> u64 {
+        self.store.mvcc.history.resident_bytes()
+    }
+
+    /// Returns whether any value is on disk. Reading one blocks, and the methods that return no error panic if it
+    /// fails.
+    #[inline]
+    pub fn has_value_files(&self) -> bool {
+        !self.store.mvcc.history.files.is_empty()
+    }
+
+    /// Returns what is in value files. O(1).
+    #[doc(hidden)]
+    pub fn values_on_disk(&self) -> ValuesOnDisk {
+        self.store.mvcc.history.files.totals
+    }
+
+    /// Returns the numbers and sizes of the value files.
+    #[doc(hidden)]
+    pub fn value_files(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.store.mvcc.history.files.iter().map(|used| (used.file.number, used.file.size_bytes))
+    }
+
+    /// Returns whether reading `key` at `revision`, or 0 for the current one, may need the disk.
+    #[doc(hidden)]
+    pub fn may_read_disk(&self, key: &[u8], revision: Revision) -> bool {
+        self.has_value_files() && (revision > 0 || self.store.previous_on_disk(key).is_some())
     }
 
     /// Returns the size of the newest records, which this member has not considered for compression yet.

@@ -584,6 +584,15 @@ impl WatchHub {
         self.refresh(stream);
     }
 
+    /// Drops the cached events whose values are on disk. They would keep the space of removed files in use.
+    pub(crate) fn release_value_files(&mut self) {
+        self.history.release_value_files();
+        self.narrow.release_value_files();
+        if self.unmatched.is_empty() {
+            self.live.release_value_files();
+        }
+    }
+
     /// Removes a watcher from the hub and from its stream.
     fn forget(&mut self, key: WatcherKey) {
         let watcher = self.watchers.remove(&key).expect("the watcher exists");

@@ -41,6 +41,14 @@ impl Window {
         Window { bytes_max: bytes_max.max(1), positions, events, previous_bytes }
     }
 
+    /// Empties the window if it keeps a value file readable.
+    pub fn release_value_files(&mut self) {
+        let has_file = |cached: &WindowEvent| cached.with_previous.get().unwrap_or(&cached.bare).reads_disk();
+        if self.events.iter().any(has_file) {
+            *self = Window::new(self.bytes_max);
+        }
+    }
+
     /// Returns whether the window contains the position `at`.
     pub fn covers(&self, at: Position) -> bool {
         self.positions.contains(&at)

@@ -231,7 +231,7 @@ fn a_checkpoint_of_a_newer_format_starts_no_repair() {
     let is_checksum = |end: &usize| file[*end..][..4] == crc32c::crc32c(&file[..*end]).to_le_bytes();
     let magic = file.windows(7).position(|bytes| bytes == b"detcdck").unwrap();
     let end = (magic..).find(is_checksum).unwrap();
-    file[magic + 7] = b'9';
+    file[magic + 7] = b'z';
     let checksum = crc32c::crc32c(&file[..end]);
     file[end..][..4].copy_from_slice(&checksum.to_le_bytes());
     let before = cluster.disks[0].clone();

@@ -167,7 +167,7 @@ impl EventBuilder {
                 "stream"
             }
             Input::Stream { .. } => "stream",
-            Input::Hashed { .. } => "call",
+            Input::Hashed { .. } | Input::Unreadable { .. } => "call",
             Input::Wakeup | Input::JobDone { .. } | Input::Memory(_) | Input::ActiveKey(_) => "timer",
             Input::HandOn | Input::Stop => "fault",
         }

@@ -56,6 +56,7 @@ pub(crate) fn put(to: &mut Vec<u8>, input: &Input) {
         Input::Stop => to.numbers([16]),
         Input::Memory(memory) => to.numbers([17, memory.used_bytes, memory.limit_bytes]),
         Input::JobDone { id } => to.numbers([18, id.0]),
+        Input::Unreadable { revision, sub } => to.numbers([19, revision.cast_unsigned(), u64::from(*sub)]),
     }
 }
 
@@ -92,6 +93,7 @@ pub(crate) fn take(from: &mut Bytes) -> Option<Input> {
         16 => Input::Stop,
         17 => Input::Memory(MemoryUse { used_bytes: from.number()?, limit_bytes: from.number()? }),
         18 => Input::JobDone { id: JobId(from.number()?) },
+        19 => Input::Unreadable { revision: from.number()?.cast_signed(), sub: from.number()?.try_into().ok()? },
         _ => return None,
     })
 }

@@ -66,6 +66,7 @@ pub struct Recorder {
     is_in_step: bool,
     /// Whether the member has been ready for clients in the current segment.
     has_served: bool,
+    has_met_value_files: bool,
     waiting_bytes: Arc<AtomicUsize>,
     work: mpsc::Sender<Work>,
     warn: fn(&str),
@@ -109,6 +110,7 @@ impl Recorder {
             is_behind: false,
             is_in_step: false,
             has_served: false,
+            has_met_value_files: false,
             waiting_bytes,
             work,
             warn,
@@ -159,6 +161,9 @@ impl Recorder {
             record::put_outcome(&mut self.block, |to| outcome::put(to, out, status, &mut self.last_status));
             return self.ends(Some((end, status)));
         }
+        if view.has_value_files() {
+            return self.pause_for_value_files(out, status);
+        }
         if self.is_behind {
             if can_checkpoint && self.waiting_bytes.load(Ordering::Relaxed) == 0 {
                 self.next_segment(view, status.term);
@@ -183,6 +188,18 @@ impl Recorder {
         if self.lags() {
             self.is_behind = true;
             (self.warn)("the recording's disk is too slow; dropping steps until the next checkpoint");
+        }
+    }
+
+    /// Begins a gap, because a replay cannot read the member's value files.
+    fn pause_for_value_files(&mut self, out: &Outputs, status: &NodeStatus) {
+        if !self.is_behind {
+            record::put_outcome(&mut self.block, |to| outcome::put(to, out, status, &mut self.last_status));
+            self.send_block(Work::Block);
+            self.is_behind = true;
+        }
+        if !std::mem::replace(&mut self.has_met_value_files, true) {
+            (self.warn)("no step is recorded while the store has value files; --value-memory-bytes=-1 prevents them");
         }
     }
 

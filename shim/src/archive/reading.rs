@@ -3,14 +3,16 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use detcd_core::NodeConfig;
 use detcd_core::archive::{Archive, Fetched, History, Objects};
 use detcd_core::encryption::Keyring;
-use detcd_core::types::ClusterId;
+use detcd_core::types::{ClusterId, NodeId};
 use tokio::sync::oneshot;
 
 use super::directory::UNFINISHED;
 use super::store::Store;
 use crate::config::location::Location;
+use crate::disk::value_files::for_tool;
 use crate::logging::progress::Progress;
 use crate::os::blocking::Blocking;
 
@@ -27,6 +29,8 @@ pub(crate) struct ArchiveReader<'a> {
     all: Vec<History>,
     /// All of them, or the one that was named.
     pub histories: Vec<History>,
+    /// The settings by which a state is kept within memory.
+    pub placement: NodeConfig,
 }
 
 /// Formats a Unix time in milliseconds as `--time` accepts it.
@@ -47,7 +51,8 @@ impl<'a> ArchiveReader<'a> {
         if histories.is_empty() {
             return Err(format!("there is no archive at {location}"));
         }
-        Ok(ArchiveReader { blocking, store, root, all, histories })
+        let placement = for_tool(NodeConfig::with_etcd_defaults(ClusterId(0), NodeId(0), Vec::new(), 0), None);
+        Ok(ArchiveReader { blocking, store, root, all, histories, placement })
     }
 
     /// Opens the newest branch of the only history. Of several, the newest need not be the right one: a cluster that
@@ -92,6 +97,10 @@ impl<'a> ArchiveReader<'a> {
 impl Objects for ArchiveReader<'_> {
     fn histories(&self) -> Vec<History> {
         self.all.clone()
+    }
+
+    fn placement(&self) -> Option<NodeConfig> {
+        Some(self.placement.clone())
     }
 
     fn list(&self, dir: &str) -> Result<Vec<String>, String> {

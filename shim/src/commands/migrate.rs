@@ -19,6 +19,7 @@ use prost::Message as _;
 use super::fence::{Standing, change_alarm, connect_voters, fenced_standing, rejects_writes, standing};
 use crate::client::{CallError, Client, Endpoints};
 pub use crate::config::arguments::Migrate;
+use crate::disk::value_files::for_tool;
 use crate::disk::{ReadOnlyDir, etcd_files};
 use crate::logging::progress::Progress;
 use crate::os::blocking::Blocking;
@@ -127,7 +128,7 @@ async fn fetch_and_save(
     say(format!("fetched {length} bytes from {}", voters[0].url));
     check_checksum(part, length).map_err(|error| format!("the snapshot is damaged: {error}"))?;
     let members = before.members.iter().filter(|member| !member.is_learner).map(Member::from).collect();
-    let config = NodeConfig::with_etcd_defaults(ClusterId(before.cluster_id), NodeId(0), members, 0);
+    let config = for_tool(NodeConfig::with_etcd_defaults(ClusterId(before.cluster_id), NodeId(0), members, 0), None);
     // A restore leaves out the alarms.
     let Restored { state, warnings } = restore_with_warnings(&etcd_files::reader(part), &config, Revisions::default())
         .map_err(|error| error.to_string())?;

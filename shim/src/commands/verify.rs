@@ -75,7 +75,7 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
         selection.add(path, source, is_intact, (at, examined))?;
     }
     selection.check_history()?;
-    let (Selected { dir, source, contents: (at, mut examined) }, incomplete) = selection.finish();
+    let (Selected { dir, source, contents: (at, mut examined), .. }, incomplete) = selection.finish();
     examined.reload(&dirs[at], &keyring, revision).map_err(|why| cannot_read(&dir, why))?;
     let view = examined.found.newest.as_ref().map(|newest| &newest.view);
     let fork = args.compare.as_ref().map(|other| comparison::compare(view, other, &keyring)).transpose()?;

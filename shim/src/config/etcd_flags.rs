@@ -84,7 +84,7 @@ const GROUPS: &[Group] = &[
             ("max-wals", EMPTY),
         ],
         is_vital: false,
-        why: "there is no bbolt backend: the store is in memory, and obsolete files are deleted automatically",
+        why: "there is no bbolt backend: keys are in memory, and obsolete files are deleted automatically",
     },
     Group {
         flags: &[("raft-read-timeout", EMPTY), ("raft-write-timeout", EMPTY)],

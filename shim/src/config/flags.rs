@@ -69,6 +69,9 @@ flags! {
     "memory-limit-bytes", "0",
         "Raise the NOMEMORY alarm when the member uses 90% of this many bytes. 0 means the limit of its cgroup, or \
          else the physical memory; a negative value disables the alarm";
+    "value-memory-bytes", "0",
+        "Move values of 1 KiB or more to value files once the store takes this many bytes of memory. 0 means two \
+         fifths of the memory limit; a negative value keeps new values in memory";
     "cpus", "0",
         "Size the thread pools for this many CPUs. 0 means as many as the process may use. At most 8 count, and fewer \
          with a memory limit below 2 GiB";

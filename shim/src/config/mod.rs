@@ -122,6 +122,8 @@ pub struct Config {
     pub quota_bytes: i64,
     /// The memory limit in bytes. With 0 it is detected, and a negative value disables the NOMEMORY alarm.
     pub memory_limit_bytes: i64,
+    /// `--value-memory-bytes`.
+    pub value_memory_bytes: i64,
     /// The number of CPUs for which the thread pools are sized. With 0 it is detected.
     pub cpus: usize,
     /// The auto-compaction policy.
@@ -279,6 +281,7 @@ impl Config {
             catchup_entries: number(given, "snapshot-catchup-entries", 0, u64::MAX)?,
             quota_bytes: signed_bytes(given, "quota-backend-bytes", quota::DEFAULT_BYTES)?,
             memory_limit_bytes: signed_bytes(given, "memory-limit-bytes", 0)?,
+            value_memory_bytes: signed_bytes(given, "value-memory-bytes", 0)?,
             cpus: usize_of(number(given, "cpus", 0, u64::from(u16::MAX))?),
             auto_compaction: auto_compaction(given)?,
             sweep_records: u32_of(number(given, "compaction-batch-limit", 1, u64::from(SWEEP_RECORDS_MAX))?),

@@ -101,8 +101,9 @@ fn write(dir: &DataDir, view: StoreView, term: Term, published: &Published) -> i
     }
     let (new, mut backup) = (dir.path_of(UNFINISHED), BackupWriter::new(view, term));
     let (file, mut offset) = (fs().open(&new, OpenMode::Truncate)?, 0);
-    let mut pieces = std::iter::from_fn(|| backup.next_piece(PIECE_BYTES));
+    let mut pieces = std::iter::from_fn(|| backup.try_next_piece(PIECE_BYTES).transpose());
     let written = pieces.try_for_each(|piece| {
+        let piece = piece.map_err(|value| io::Error::other(format!("cannot read {value}")))?;
         let current = published.view();
         if current.is_unloaded() || !pinned.may_keep(pinned.bytes(&current), published.memory_use()) {
             return Err(io::Error::other("memory is low, and the copy keeps values that the store has dropped"));

@@ -3,7 +3,7 @@
 //! Each subdirectory has its own worker thread, which performs actions strictly in the order in which they were issued.
 //! This keeps the order of actions on each file, makes a `Sync` cover exactly the writes issued before it, and prevents
 //! a slow checkpoint from delaying the WAL. The durability watermark file (`durable.marks`) is fsynced often, so it has
-//! a separate worker too.
+//! a separate worker too. So have the reads of single values, for which apply may be waiting.
 
 pub(crate) mod database_copy;
 pub(crate) use data_dir::lock;
@@ -14,7 +14,9 @@ pub(crate) mod marks_link;
 pub(crate) mod own_directories;
 mod read_only;
 mod reclaim;
+pub(crate) mod scratch;
 mod sync_pace;
+pub(crate) mod value_files;
 pub mod wal_dir;
 mod wal_reserve;
 mod worker;
@@ -33,6 +35,7 @@ pub use data_dir::{DataDir, DataDirError};
 pub(crate) use data_dir::{Marker, is_incidental};
 pub use read_only::ReadOnlyDir;
 use reclaim::SpaceReclaimer;
+use value_files::ValueFiles;
 use worker::Worker;
 
 use crate::os::host::Host;
@@ -61,7 +64,9 @@ pub enum Synced {
 pub type Measure = Arc<dyn Fn(Synced, Duration) + Send + Sync>;
 
 /// The maximum number of workers. Further directories share the last one.
-const WORKERS_MAX: usize = 4;
+const WORKERS_MAX: usize = 5;
+/// Selects the worker for the reads from value files that are no longer than this. Such a file never changes.
+const VALUE_READS: (&str, u64) = ("values", 2 << 20);
 /// How often to check whether the workers have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -79,13 +84,28 @@ pub struct Disk {
     workers: Vec<mpsc::UnboundedSender<Issued>>,
     /// Each worker holds a clone until it ends.
     running: Arc<()>,
+    value_files: Option<ValueFiles>,
 }
 
 impl Disk {
     /// Creates the disk without starting any thread. Each worker starts with the first action for its directory.
     pub fn new(host: Host, dir: Arc<DataDir>, done: Done, measure: Measure) -> Disk {
-        let (reclaimer, worker_of) = (SpaceReclaimer::new(host.clone()), BTreeMap::new());
-        Disk { reclaimer, host, dir, done, measure, worker_of, workers: Vec::new(), running: Arc::default() }
+        Disk {
+            reclaimer: SpaceReclaimer::new(host.clone()),
+            host,
+            dir,
+            done,
+            measure,
+            worker_of: BTreeMap::new(),
+            workers: Vec::new(),
+            running: Arc::default(),
+            value_files: None,
+        }
+    }
+
+    /// Makes the readers of `files` outlast the removal of their files.
+    pub(crate) fn with_value_files(self, files: ValueFiles) -> Disk {
+        Disk { value_files: Some(files), ..self }
     }
 
     /// Queues an action without blocking. Its result, or the error from starting a worker, goes to the `done` callback.
@@ -103,6 +123,7 @@ impl Disk {
         if self.workers.len() < WORKERS_MAX {
             let (sender, mut issued) = mpsc::unbounded_channel::<Issued>();
             let mut worker = Worker::new(self.host.clone(), Arc::clone(&self.dir), self.reclaimer.clone());
+            worker.value_files.clone_from(&self.value_files);
             let (done, measure, host) = (Arc::clone(&self.done), Arc::clone(&self.measure), self.host.clone());
             let (name, running) = (format!("disk-{}", self.workers.len()), Arc::clone(&self.running));
             self.host.dedicated(&name, async move {
@@ -158,6 +179,7 @@ pub fn performer(dir: Arc<DataDir>) -> impl FnMut(DiskAction) -> Result<DiskRepl
 /// names.
 fn worker_key(action: &DiskAction) -> &str {
     let file = match action {
+        DiskAction::Read { file, len, .. } if is_value_file(file) && *len <= VALUE_READS.1 => return VALUE_READS.0,
         DiskAction::Allocate { file, .. }
         | DiskAction::Append { file, .. }
         | DiskAction::Read { file, .. }
@@ -170,6 +192,10 @@ fn worker_key(action: &DiskAction) -> &str {
         return MARKS_FILE;
     }
     file.rsplit_once('/').map_or("", |(folder, _)| folder)
+}
+
+fn is_value_file(name: &str) -> bool {
+    name.ends_with(".val")
 }
 
 /// Returns the latency metric that the action counts towards, if any.

@@ -63,6 +63,10 @@ impl ReadOnlyDir {
         Ok(ReadOnlyDir { path: path.to_path_buf(), wal_dir, listing, etcds_store, _locked: locked })
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Returns what the member has found out about its data, if that keeps it from starting.
     pub(crate) fn marked_as(&self) -> Option<&'static str> {
         let is_set = |marker: Marker| marker.is_set(&self.path);

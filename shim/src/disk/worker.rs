@@ -10,7 +10,8 @@ use detcd_core::{DiskAction, DiskError, DiskReply};
 
 use super::reclaim::SpaceReclaimer;
 use super::sync_pace::SyncPace;
-use super::{DataDir, wal_reserve};
+use super::value_files::ValueFiles;
+use super::{DataDir, is_value_file, wal_reserve};
 use crate::os::durable;
 use crate::os::fs::{File, OpenMode, fs};
 use crate::os::host::Host;
@@ -45,12 +46,14 @@ pub struct Worker {
     opened: BTreeMap<FileName, Opened>,
     /// The size of the allocation that found the disk full, until one at least as large succeeds.
     lacked_bytes: Option<u64>,
+    /// The readers that must outlast the removal of their files.
+    pub value_files: Option<ValueFiles>,
 }
 
 impl Worker {
     /// Creates a worker for `dir` with no open files.
     pub fn new(host: Host, dir: Arc<DataDir>, reclaimer: SpaceReclaimer) -> Worker {
-        Worker { host, dir, reclaimer, opened: BTreeMap::new(), lacked_bytes: None }
+        Worker { host, dir, reclaimer, opened: BTreeMap::new(), lacked_bytes: None, value_files: None }
     }
 
     /// Performs one disk action, blocking until it is done.
@@ -154,7 +157,13 @@ impl Worker {
     }
 
     fn read(&mut self, name: &FileName, offset: u64, len: u64) -> io::Result<Bytes> {
-        let file = &self.open(name)?.file;
+        // Another worker may remove a value file, whose space an open descriptor would keep.
+        let value_file = is_value_file(name).then(|| fs().open(&self.dir.path_of(name), OpenMode::Read));
+        let value_file = value_file.transpose()?;
+        let file = match &value_file {
+            Some(file) => file,
+            None => &self.open(name)?.file,
+        };
         let rest = file.metadata()?.len.saturating_sub(offset).min(len);
         file.read_vec_at(usize::try_from(rest).map_err(io::Error::other)?, offset).map(Bytes::from)
     }
@@ -171,7 +180,13 @@ impl Worker {
     fn remove(&mut self, name: &FileName) -> io::Result<()> {
         let path = self.dir.path_of(name);
         let file = self.opened.remove(name).map(|opened| opened.file);
-        let file = file.or_else(|| fs().open(&path, OpenMode::Write).ok());
+        let file = if is_value_file(name) {
+            self.value_files.iter().for_each(|files| files.keep_open(name));
+            // The reclaimer would truncate it under its readers.
+            None
+        } else {
+            file.or_else(|| fs().open(&path, OpenMode::Write).ok())
+        };
         match fs().remove_file(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other?,

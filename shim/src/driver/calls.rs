@@ -37,6 +37,9 @@ const SHARE_PARTS: usize = 64;
 /// workers they could delay peer messages.
 const LONG_READS_MAX: usize = 4;
 
+/// The maximum number of concurrent reads of a few values from disk. They mostly wait.
+const DISK_READS_MAX: usize = 16;
+
 /// The maximum number of concurrent `RangeStream` calls. Each pins the view of the store from which it started.
 pub const CHUNKED_RANGES_MAX: usize = 256;
 
@@ -55,6 +58,7 @@ pub struct Calls {
     calls_max: usize,
     calls_free: Arc<Semaphore>,
     long_reads_free: Arc<Semaphore>,
+    disk_reads_free: Arc<Semaphore>,
     chunked_ranges_free: Arc<Semaphore>,
     chunked_ranges_max: usize,
     /// One permit for each watch stream that may still be opened.
@@ -150,6 +154,7 @@ impl Calls {
             calls_free: Arc::new(Semaphore::new(calls_max)),
             busy_streams: Arc::default(),
             long_reads_free: Arc::new(Semaphore::new(LONG_READS_MAX)),
+            disk_reads_free: Arc::new(Semaphore::new(DISK_READS_MAX)),
             chunked_ranges_free: Arc::new(Semaphore::new(chunked_ranges_max)),
             chunked_ranges_max,
             streams_free: Arc::new(Semaphore::new(budgets.watch_streams)),
@@ -215,10 +220,12 @@ impl Calls {
             let long_read = match pending?.await? {
                 (Answer::Reply(result), _) => return result.map(T::from),
                 (Answer::Read { request, view, header }, slot) => match T::UNREAD {
-                    Some(wrap) if Planner::takes(&request) => {
+                    Some(wrap) if Planner::takes(&request) || may_read_disk(&request, &view) => {
                         return Ok(wrap(Box::new(Unread { request, view, header })));
                     }
-                    _ if is_short(&request) => return api::read::execute(&view, &request, header).map(T::from),
+                    _ if is_short(&request) && !may_read_disk(&request, &view) => {
+                        return api::read::execute(&view, &request, header).map(T::from);
+                    }
                     _ => Box::pin(self.spawn_blocking(move || api::read::execute(&view, &request, header), slot)),
                 },
             };
@@ -261,6 +268,20 @@ impl Calls {
             result
         };
         self.host.spawn_blocking(kept).await
+    }
+
+    /// Runs `work`, which reads a few values from disk, on a blocking thread. A task of its own waits for the turn,
+    /// because a connection does not poll its calls while its client is not reading.
+    pub(crate) async fn read_disk<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let (done, result) = oneshot::channel();
+        let free = Arc::clone(&self.disk_reads_free);
+        let host = self.host.clone();
+        let _task = self.host.spawn(async move {
+            let permit = free.acquire_owned().await;
+            let (result, _permit) = host.spawn_blocking(move || (work(), permit)).await;
+            drop(done.send(result));
+        });
+        result.await.expect("a read has panicked")
     }
 
     fn submit(
@@ -353,6 +374,14 @@ impl Calls {
     /// Returns the host, which provides the clock and spawns tasks.
     pub fn host(&self) -> &Host {
         &self.host
+    }
+}
+
+/// Returns whether a short read may need a value that is on disk.
+fn may_read_disk(request: &ReadRequest, view: &StoreView) -> bool {
+    match request {
+        ReadRequest::Range(range) => view.may_read_disk(&range.key, range.revision),
+        _ => view.has_value_files() && Planner::takes(request),
     }
 }
 

@@ -84,12 +84,12 @@ impl Services {
         let mut unsent = BytesMut::new();
         loop {
             let make = move || {
-                let piece = backup.next_piece(PIECE_BYTES);
+                let piece = backup.try_next_piece(PIECE_BYTES);
                 (piece, backup)
             };
             let (piece, rest) = self.calls.spawn_blocking(make, ()).await;
             backup = rest;
-            let Some(piece) = piece else { break };
+            let Some(piece) = piece.map_err(|value| status::of_read(value.into()))? else { break };
             checksum.update(&piece);
             // A piece need not be a whole number of blobs, and only the last blob may be short.
             unsent.extend_from_slice(&piece);

@@ -2,7 +2,7 @@
 //!
 //! A read that is cheap to plan and fits in one piece is answered on its connection's task. Any other has a [`Ticket`],
 //! which holds its memory and its connection's places in the queues. A read whose plan does not fit now drops it, waits
-//! for the memory, and plans again.
+//! for the memory, and plans again. No connection's task reads a value from disk.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -13,8 +13,9 @@ use bytes::Bytes;
 use detcd_core::Instant;
 use detcd_core::api::encoder::Encoder;
 use detcd_core::api::planner::{Effort, Planner, Progress, Totals};
-use detcd_core::api::{ReadRequest, Status, validate};
+use detcd_core::api::{Status, read};
 use detcd_core::parts::SHARED_BYTES_MIN;
+use detcd_core::state_machine::ReadError;
 use detcd_core::types::Revision;
 use detcd_wire::{Memory, Part, Peer, Pieces, Reply, grpc};
 use futures_util::TryStreamExt;
@@ -22,7 +23,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 
 use super::SHORT_BYTES_MAX;
 use super::producer::{Produced, RANGE_EVICTABLE_AFTER, STALL_TIMEOUT, Stalled, must_release, unaffordable};
-use super::status::to_grpc;
+use super::status::{of_read, to_grpc};
 use crate::driver::calls::{Calls, Unread};
 use crate::driver::lanes::{Lanes, Turn};
 use crate::metrics::LargeReadMetrics;
@@ -122,6 +123,19 @@ impl Reply for Short {
     }
 }
 
+/// A short response whose values have been read from disk.
+struct Encoded(Vec<Bytes>);
+
+impl Reply for Encoded {
+    fn length(&self) -> usize {
+        self.0.iter().map(Bytes::len).sum()
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        self.0.iter().for_each(|part| out.extend_from_slice(part));
+    }
+}
+
 /// An encoded piece that the connection has not taken yet. It is shared so that a failing response can free it together
 /// with its memory reservation.
 type Offered = Arc<Mutex<Vec<Bytes>>>;
@@ -152,13 +166,12 @@ impl LargeReads {
         self: &Arc<Self>,
         connection: &Arc<Peer>,
         unread: Unread,
-    ) -> Result<(Box<dyn Reply>, Totals), Status> {
-        let has_written = match &unread.request {
-            ReadRequest::Txn(txn) => !validate::is_read_only(txn),
-            other => !matches!(other, ReadRequest::Range(_)),
-        };
-        let progress = match planner(&unread).advance(Effort::Latest(self.piece_bytes / BYTES_PER_INLINE_KEY))? {
-            Progress::Done(encoder, totals) if encoder.remaining_bytes() <= self.piece_bytes => {
+    ) -> Result<(Box<dyn Reply>, Totals), ReadError> {
+        let has_written = read::is_of_write(&unread.request);
+        let progress = match planner(&unread).try_advance(Effort::Latest(self.piece_bytes / BYTES_PER_INLINE_KEY))? {
+            Progress::Done(encoder, totals)
+                if encoder.remaining_bytes() <= self.piece_bytes && !encoder.reads_disk() =>
+            {
                 return Ok((Box::new(Short(encoder)), totals));
             }
             Progress::Blocked(planner) => Progress::Paused(planner),
@@ -167,35 +180,49 @@ impl LargeReads {
         let reader = Reader { connection: Arc::clone(connection), revision: unread.view.revision(), has_written };
         let (mut ticket, (done, planned)) = (self.ticket(reader), oneshot::channel());
         let _task = self.calls.host().spawn(async move {
-            let result = ticket.plan(unread, progress).await;
-            // A short response keeps its ticket, and so its memory charge, until the connection's task receives it.
-            drop(done.send(result.map(|(encoder, totals)| {
+            let result = async {
+                let (encoder, totals) = ticket.plan(unread, progress).await?;
                 ticket.reader.lower_revision(&totals);
-                (ticket.reply(encoder), totals)
-            })));
+                Ok::<_, ReadError>((ticket.reply(encoder).await?, totals))
+            };
+            // A short response keeps its ticket, and so its memory charge, until the connection's task receives it.
+            drop(done.send(result.await));
         });
         planned.await.expect("planning has panicked").map(|((reply, _), totals)| (reply, totals))
     }
 
     /// Returns a planned response as a message. A long one first waits for its memory, so await this only on a task of
     /// its own.
-    pub(super) async fn reply(self: &Arc<Self>, reader: Reader, encoder: Encoder) -> Result<Box<dyn Reply>, Status> {
+    pub(super) async fn reply(self: &Arc<Self>, reader: Reader, encoder: Encoder) -> Result<Box<dyn Reply>, ReadError> {
         if encoder.remaining_bytes() <= self.piece_bytes {
-            return Ok(Box::new(Short(encoder)));
+            return self.short(encoder).await;
         }
         let (mut ticket, bytes) = (self.ticket(reader), self.bytes_to_send(&encoder));
         if !ticket.hold(bytes, 0) {
             ticket.wait_for(bytes, encoder.held_bytes()).await?;
         }
-        Ok(ticket.reply(encoder).0)
+        Ok(ticket.reply(encoder).await?.0)
+    }
+
+    /// Returns a response that fits in one piece, after reading the values that it has on disk.
+    async fn short(&self, mut encoder: Encoder) -> Result<Box<dyn Reply>, ReadError> {
+        if !encoder.reads_disk() {
+            return Ok(Box::new(Short(encoder)));
+        }
+        Ok(Box::new(Encoded(self.calls.read_disk(move || encoder.try_next_parts(usize::MAX)).await?)))
     }
 
     /// Returns the memory that a planned response needs. A long one reserves only one piece: those already handed to
     /// the connection are charged to the connection.
     fn bytes_to_send(&self, encoder: &Encoder) -> usize {
-        let is_long = encoder.remaining_bytes() > self.piece_bytes;
-        encoder.held_bytes()
-            + if is_long { TICKET_BYTES + self.piece_bytes.max(encoder.indivisible_bytes()) } else { 0 }
+        let encoded_bytes = if encoder.remaining_bytes() > self.piece_bytes {
+            TICKET_BYTES + self.piece_bytes.max(encoder.indivisible_bytes())
+        } else if encoder.reads_disk() {
+            encoder.remaining_bytes()
+        } else {
+            0
+        };
+        encoder.held_bytes() + encoded_bytes
     }
 
     /// Returns how many keys a slice may visit.
@@ -299,7 +326,7 @@ impl Ticket {
     }
 
     /// Continues to plan a response, and reserves the memory to send it.
-    async fn plan(&mut self, unread: Unread, mut progress: Progress) -> Result<(Encoder, Totals), Status> {
+    async fn plan(&mut self, unread: Unread, mut progress: Progress) -> Result<(Encoder, Totals), ReadError> {
         // What an earlier attempt has shown to be needed.
         let mut needed_bytes = 0;
         loop {
@@ -313,9 +340,9 @@ impl Ticket {
                 (true, Progress::Done(encoder, totals)) => return Ok((encoder, totals)),
                 (true, Progress::Paused(planner)) => {
                     let effort = Effort::Keys(self.reads.slice_keys());
-                    self.run(false, move || planner.advance(effort)).await?
+                    self.run(false, move || planner.try_advance(effort)).await?
                 }
-                (true, Progress::Blocked(planner)) => self.run(true, move || planner.advance(Effort::Step)).await?,
+                (true, Progress::Blocked(planner)) => self.run(true, move || planner.try_advance(Effort::Step)).await?,
                 (false, plan) => {
                     drop(plan);
                     let planner = planner(&unread);
@@ -328,10 +355,10 @@ impl Ticket {
     }
 
     /// Starts the task that encodes a long response. For a short one, returns the ticket as well.
-    fn reply(self, encoder: Encoder) -> (Box<dyn Reply>, Option<Ticket>) {
+    async fn reply(self, encoder: Encoder) -> Result<(Box<dyn Reply>, Option<Ticket>), ReadError> {
         let length = encoder.remaining_bytes();
         if length <= self.reads.piece_bytes {
-            return (Box::new(Short(encoder)), Some(self));
+            return Ok((self.reads.short(encoder).await?, Some(self)));
         }
         let host = self.reads.calls.host().clone();
         let parts = Produced::spawn(&host, |pieces| self.encode(encoder, pieces));
@@ -339,7 +366,7 @@ impl Ticket {
             Part::Message(piece) => std::mem::take(&mut *lock(&piece)),
             Part::Finished => Vec::new(),
         });
-        (Pieces::in_parts(length, pieces).into_reply(), None)
+        Ok((Pieces::in_parts(length, pieces).into_reply(), None))
     }
 
     /// Encodes each piece when the connection has taken the previous one.
@@ -367,9 +394,16 @@ impl Ticket {
             // The connection is charged for the pieces that it has taken, and shares their long values with others.
             self.hold(self.bytes.min(plan_bytes + encoder.remaining_bytes()), 0);
             let sending = Duration::from_nanos(sent_bytes as u64 * SEND_NANOS_PER_BYTE);
-            let job = move || (encoder.next_parts(piece_bytes), encoder);
-            let (piece, rest) = reads.slices.run(&self.turns.slice, sending, job).await;
+            let reads_disk = encoder.reads_disk();
+            let job = move || (encoder.try_next_parts(piece_bytes), encoder);
+            // The lanes are sized for the CPUs, and a disk needs more reads at once.
+            let (piece, rest) = if reads_disk {
+                reads.calls.read_disk(job).await
+            } else {
+                reads.slices.run(&self.turns.slice, sending, job).await
+            };
             encoder = rest;
+            let piece = piece.map_err(of_read)?;
             sent_bytes = piece.iter().map(Bytes::len).sum();
             offered = Arc::new(Mutex::new(piece));
             slot.send(Arc::clone(&offered));

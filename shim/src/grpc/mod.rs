@@ -29,6 +29,7 @@ mod watch;
 mod watch_backlog;
 mod watch_credit;
 mod watch_responses;
+mod watch_values;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

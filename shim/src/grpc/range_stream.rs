@@ -68,8 +68,8 @@ impl Services {
             let (chunk, rest) = ticket.run(is_scan, move || (chunks.next_encoder(), chunks)).await;
             chunks = rest;
             let Some(chunk) = chunk else { return Ok(()) };
-            let reply = self.large_reads.reply(reader.clone(), chunk.map_err(status::to_grpc)?).await;
-            slot.send(reply.map_err(status::to_grpc)?);
+            let reply = self.large_reads.reply(reader.clone(), chunk.map_err(status::of_read)?).await;
+            slot.send(reply.map_err(status::of_read)?);
         }
     }
 }

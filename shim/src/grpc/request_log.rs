@@ -11,6 +11,7 @@ use detcd_core::api::{Request, Response, Status, validate};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
 use detcd_core::proto::mvccpb::KeyValue;
+use detcd_core::state_machine::ReadError;
 use detcd_wire::{Pieces, Reply};
 use futures_util::StreamExt as _;
 use prost::Message;
@@ -151,11 +152,11 @@ impl Observed<'_> {
     /// Like [`Observed::finish`], for a response that is encoded later.
     pub(super) fn finish_planned(
         &mut self,
-        result: Result<(Box<dyn Reply>, Totals), Status>,
-    ) -> Result<Box<dyn Reply>, Status> {
+        result: Result<(Box<dyn Reply>, Totals), ReadError>,
+    ) -> Result<Box<dyn Reply>, ReadError> {
         let responded = result.as_ref().map(|(reply, totals)| Responded::Planned(*totals, reply.length()));
         let name = self.name.unwrap_or_default();
-        self.record(Some(responded.map_err(|why| *why)));
+        self.record(Some(responded.map_err(ReadError::status)));
         let (mut reply, totals) = result?;
         let length = reply.length();
         let Some(mut pieces) = reply.take_pieces() else { return Ok(reply) };

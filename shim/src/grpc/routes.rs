@@ -91,7 +91,7 @@ macro_rules! keys {
                 };
                 // Boxed, so that the future of a get stays small.
                 let planned = Box::pin(services.large_reads.answer(metadata.connection(), *unread)).await;
-                observed.finish_planned(planned).map_err(to_grpc)
+                observed.finish_planned(planned).map_err(super::status::of_read)
             }))
         })
     };

@@ -1,11 +1,21 @@
 //! Converts etcd errors to gRPC statuses.
 
 use detcd_core::api::Status;
+use detcd_core::state_machine::ReadError;
 use detcd_wire::grpc;
 
 /// Returns the gRPC status for an etcd error, with etcd's code and exact message.
 pub fn to_grpc(status: Status) -> grpc::Status {
     grpc::Status::new(grpc::Code::ALL[status.code() as usize], status.message())
+}
+
+/// Like [`to_grpc`], with the key of a value that cannot be read.
+pub fn of_read(error: ReadError) -> grpc::Status {
+    let status = error.status();
+    let ReadError::Unreadable(value) = error else { return to_grpc(status) };
+    let key = value.key.escape_ascii();
+    let message = format!("{}: key \"{key}\" at revision {}", status.message(), value.at.revision);
+    grpc::Status::new(grpc::Code::ALL[status.code() as usize], message)
 }
 
 #[cfg(test)]

@@ -16,8 +16,9 @@ use detcd_wire::{Pieces, Reply};
 use prost::Message;
 
 use super::producer::{SCARCE_STALL_TIMEOUT, must_release};
-use super::status::to_grpc;
+use super::status::{of_read, to_grpc};
 use super::watch_responses::WatchResponses;
+use super::watch_values::{reads_disk, with_values};
 use crate::driver::calls::Calls;
 
 /// A response is long if it exceeds this many pieces of a large read. That is more than a stream's flow-control credit.
@@ -37,6 +38,8 @@ struct Held {
     source: WatchResponses,
     /// The first revision and the remaining pieces of the long response that is being sent.
     long: Option<(Revision, Encoding)>,
+    /// What remains of the response that is being sent, if it has values on disk.
+    unread: Option<WatchMessage>,
     /// Whether the client has taken anything since the last check.
     has_progressed: bool,
 }
@@ -49,7 +52,8 @@ fn released() -> Status {
 impl Backlog {
     /// Wraps the responses of `source`. `piece_bytes` is the size of a piece of a large read.
     pub fn new(source: WatchResponses, piece_bytes: usize) -> Arc<Backlog> {
-        Arc::new(Backlog { held: Mutex::new(Some(Held { source, long: None, has_progressed: false })), piece_bytes })
+        let held = Held { source, long: None, unread: None, has_progressed: false };
+        Arc::new(Backlog { held: Mutex::new(Some(held)), piece_bytes })
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Held>> {
@@ -61,6 +65,7 @@ impl Backlog {
         let mut held = self.lock();
         let held = held.as_mut().ok_or_else(released)?;
         held.long = None;
+        held.unread = None;
         let next = ready!(held.source.poll_next(context));
         held.has_progressed = true;
         Poll::Ready(next.map_err(to_grpc))
@@ -70,6 +75,14 @@ impl Backlog {
     /// one keep no encoding for other watchers.
     pub fn reply(self: &Arc<Self>, message: WatchMessage) -> Box<dyn Reply> {
         let length = message.encoded_len();
+        if reads_disk(&message) {
+            if let Some(held) = &mut *self.lock() {
+                held.unread = Some(message);
+            }
+            let next = async |backlog: Arc<Backlog>| Some((backlog.read_piece().await, backlog));
+            return Pieces::in_parts(length, Box::pin(futures_util::stream::unfold(Arc::clone(self), next)))
+                .into_reply();
+        }
         let is_long = length > WHOLE_PIECES_MAX * self.piece_bytes;
         if message.events().is_empty() || length < SHARED_BYTES_MIN && !is_long {
             return Box::new(message);
@@ -93,6 +106,19 @@ impl Backlog {
         held.has_progressed = true;
         let piece = held.long.as_mut().and_then(|(_, pieces)| pieces.next());
         Ok(piece.expect("a response has as many pieces as its length says"))
+    }
+
+    /// Reads the values of the next piece of `unread` from disk, and encodes it.
+    async fn read_piece(&self) -> Result<Vec<Bytes>, Status> {
+        let (calls, piece) = {
+            let mut held = self.lock();
+            let held = held.as_mut().ok_or_else(released)?;
+            held.has_progressed = true;
+            let unread = held.unread.as_mut().expect("a response has as many pieces as its length says");
+            (Arc::clone(&held.source.calls), unread.split_piece(self.piece_bytes.min(PIECE_BYTES_MAX)))
+        };
+        let encode = |piece: WatchMessage| piece.into_parts(usize::MAX, false).flatten().collect();
+        with_values(&calls, piece, encode).await.map_err(|value| of_read(value.into()))
     }
 
     /// Waits until the client has stalled for too long on a long response whose revision is compacted. Then frees the
@@ -119,9 +145,13 @@ impl Backlog {
     /// Returns the oldest revision that is held, if the responses are long and none was taken since the last call.
     fn stalled_at(&self) -> Option<Revision> {
         let mut held = self.lock();
-        let Held { source, long, has_progressed } = held.as_mut()?;
+        let Held { source, long, unread, has_progressed } = held.as_mut()?;
         if std::mem::take(has_progressed) {
             return None;
+        }
+        // Such an event keeps its value file on the disk.
+        if let Some(event) = unread.as_ref().and_then(|message| message.events().first()) {
+            return Some(event.revision());
         }
         let waiting = source.waiting();
         let is_long = || waiting.iter().map(Message::encoded_len).sum::<usize>() > WHOLE_PIECES_MAX * self.piece_bytes;

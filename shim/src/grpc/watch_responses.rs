@@ -16,13 +16,14 @@ use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::watch_credit::{Credit, RESPONSE_BYTES_MIN, share_bytes, total_credit};
+use super::watch_values::{reads_disk, with_values};
 use crate::driver::calls::Calls;
 use crate::driver::inbox::{Item, Pushed};
 use crate::load::WatchProgress;
 
 /// An open watch stream in the node. Dropping it closes the stream.
 pub struct WatchResponses {
-    calls: Arc<Calls>,
+    pub calls: Arc<Calls>,
     stream: StreamId,
     pushed: mpsc::UnboundedReceiver<Pushed>,
     batch: VecDeque<WatchMessage>,
@@ -131,7 +132,12 @@ impl WatchResponses {
     /// # Errors
     /// Returns the status that ended the stream.
     pub async fn next(&mut self) -> Result<pb::WatchResponse, api::Status> {
-        poll_fn(|context| self.poll_next(context)).await.map(WatchMessage::into_response)
+        let message = poll_fn(|context| self.poll_next(context)).await?;
+        if !reads_disk(&message) {
+            return Ok(message.into_response());
+        }
+        // A lock call may have written, so its error must not say that it had no effect.
+        with_values(&self.calls, message, WatchMessage::into_response).await.or(Err(api::Status::Timeout))
     }
 
     fn taken(&mut self, bytes: u64) {

@@ -20,6 +20,7 @@ use crate::bootstrap::start::Start;
 use crate::disk::database_copy::Copier;
 use crate::disk::marks_link::MarksLink;
 use crate::disk::own_directories::OwnDirectories;
+use crate::disk::value_files::ValueFiles;
 use crate::disk::{DataDir, Disk, Done};
 use crate::driver::fair_queue::QueueLimits;
 use crate::driver::inbox::Inbox;
@@ -47,6 +48,7 @@ pub(super) struct Launch {
     pub metrics: Metrics,
     pub feed: Option<Feed>,
     pub recorder: Option<Recorder>,
+    pub values: ValueFiles,
 }
 
 /// What the rest of the member has of its node, from before that exists.
@@ -169,7 +171,7 @@ impl Launch {
             inbox: Arc::clone(&inbox),
             turns: shared.as_ref().map(|_| Turns::default()),
             jobs: Jobs::new(host.runtime(), Arc::clone(&inbox), config.background_threads),
-            disk,
+            disk: disk.with_value_files(self.values.clone()),
             peers: self.outboxes.clone(),
             unsent: None,
             hashes,

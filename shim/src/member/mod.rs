@@ -32,6 +32,7 @@ use crate::config::Config;
 use crate::config::recording::RecordConfig;
 use crate::config::tls::TlsConfig;
 use crate::disk::lost;
+use crate::disk::value_files::ValueFiles;
 use crate::driver::budgets::Budgets;
 use crate::driver::calls::Calls;
 use crate::driver::{End, Published};
@@ -120,9 +121,9 @@ impl Member {
         let probe_ports = open(&host, "listen-metrics-urls", &config.listen_metrics_urls, &tls).await?;
         let client_addresses = client_ports.iter().filter_map(|port| port.listener.address()).collect();
         let recorder = config.record.as_ref().map(RecordConfig::begin).transpose().map_err(StartError::Recording)?;
-        let (node_config, budgets) = node_config(&config, &host)?;
 
         let node = Handles::new();
+        let (node_config, budgets, values) = node_config(&config, &host, &node)?;
         let Handles { inbox, published, .. } = node.clone();
         let metrics = Metrics::new(&config);
         let outboxes = Outboxes::new(metrics.peers.clone());
@@ -171,7 +172,8 @@ impl Member {
         tasks.extend(standby.map(|it| host.spawn(takeover_ports::run(Arc::clone(&calls), it, tls, stops, serve))));
 
         let queue_bytes = budgets.queue_bytes;
-        let launch = Launch { start, keys, queue_bytes, handles: node.clone(), outboxes, metrics, feed, recorder };
+        let launch =
+            Launch { start, keys, queue_bytes, handles: node.clone(), outboxes, metrics, feed, recorder, values };
         let launch = match launch.begin(node_config).await {
             Ok(launch) => launch,
             Err(error) => {
@@ -314,9 +316,15 @@ impl Member {
     }
 }
 
-/// Returns the node's configuration and the member's budgets, fitted to the host.
-fn node_config(config: &Config, host: &Host) -> io::Result<(NodeConfig, Budgets)> {
-    let mut node_config = config.node_config(host.seed()?);
+/// Returns the node's configuration and the member's budgets, fitted to the host, and the readers of its value files.
+fn node_config(config: &Config, host: &Host, node: &Handles) -> io::Result<(NodeConfig, Budgets, ValueFiles)> {
+    // The inbox holds views, which hold the readers.
+    let inbox = Arc::downgrade(&node.inbox);
+    let values = ValueFiles::of_member(&config.data_dir, move |revision, sub| {
+        inbox.upgrade().inspect(|inbox| inbox.enqueue(Input::Unreadable { revision, sub }.into()));
+    });
+    let node_config = config.node_config(host.seed()?);
+    let mut node_config = values.configure(node_config, config.value_memory_bytes, host.memory_limit_bytes());
     node_config.background_threads = host.threads().jobs;
     node_config.batches_calls = true;
     let budgets = fit_to_limit(&mut node_config, config, host);
@@ -324,7 +332,7 @@ fn node_config(config: &Config, host: &Host) -> io::Result<(NodeConfig, Budgets)
         node_config.checkpoint_read_bytes = STARTUP_READ_BYTES;
     }
     host.simulated().inspect(|environment| environment.tune(&mut node_config));
-    Ok((node_config, budgets))
+    Ok((node_config, budgets, values))
 }
 
 /// Answers peers at once, but dials them only after a successful load.

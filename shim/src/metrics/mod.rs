@@ -14,6 +14,7 @@ mod requests;
 mod slowed;
 mod standby;
 mod traces;
+mod value_files;
 
 use std::sync::Arc;
 

@@ -2,6 +2,7 @@
 
 use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 
+use super::value_files::ValueFileMetrics;
 use super::{FollowerMetrics, MemoryMetrics, counter, counters, gauge, gauges, histogram, histograms};
 
 /// The metrics that the node's thread updates. Cheap to clone.
@@ -21,6 +22,7 @@ pub struct NodeMetrics {
     pub sends: TransferMetrics,
     /// The metrics of snapshots that this member receives.
     pub receives: TransferMetrics,
+    pub(crate) value_files: ValueFileMetrics,
     pub(crate) snapshot_apply_in_progress: IntGauge,
     pub(crate) snap_save_duration: Histogram,
     pub(crate) snap_db_save_duration: Histogram,
@@ -80,6 +82,7 @@ impl NodeMetrics {
         let counter = |name, help| counter(registry, name, help);
         NodeMetrics {
             memory: MemoryMetrics::new(registry),
+            value_files: ValueFileMetrics::new(registry),
             apply: ApplyMetrics::new(registry),
             followers: FollowerMetrics::new(registry),
             leases: LeaseMetrics {

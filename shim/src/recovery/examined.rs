@@ -3,12 +3,14 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use detcd_core::backup::{Inspected, Source, inspect_outline};
+use detcd_core::backup::{Inspected, Source, inspect_within, unreadable_values};
 use detcd_core::encryption::{KeyError, Keyring};
+use detcd_core::state_machine::parse_value_file_name;
 use detcd_core::types::{ClusterId, LogIndex, NodeId, Revision};
 use detcd_core::{DiskError, HaltReason, Member, Node, NodeConfig, RecoveryOutcome};
 
 use crate::disk::ReadOnlyDir;
+use crate::disk::value_files::for_tool;
 use crate::logging::progress::Progress;
 use crate::os::host::Host;
 
@@ -32,6 +34,11 @@ impl Problem {
         }
     }
 
+    /// Returns whether a value file is damaged. Unlike other damage, that leaves no earlier state to save.
+    pub(crate) fn is_in_value_file(&self) -> bool {
+        self.location().0.is_some_and(|(file, _)| parse_value_file_name(file).is_some())
+    }
+
     /// Returns the file and offset of the problem, if it has them, and its description.
     pub fn location(&self) -> (Option<(&str, u64)>, String) {
         match self {
@@ -45,7 +52,8 @@ impl Problem {
 
 /// Returns a function that reads the files of `dir`, and reports how much of them it has read.
 pub(crate) fn reading(dir: &ReadOnlyDir) -> impl Fn(&str, u64, u64) -> Result<Bytes, DiskError> {
-    let total = dir.listing.files.iter().filter(|(name, _)| !name.ends_with(".tmp")).map(|(_, bytes)| bytes).sum();
+    let is_read = |name: &str| !name.ends_with(".tmp") && !name.ends_with(".val");
+    let total = dir.listing.files.iter().filter(|(name, _)| is_read(name)).map(|(_, bytes)| bytes).sum();
     let progress = RefCell::new(Progress::new(&Host::start(), "reading the data directory", total));
     move |file, offset, len| {
         dir.read(file, offset, len).inspect(|read| progress.borrow_mut().advance(read.len() as u64))
@@ -67,7 +75,8 @@ impl Examined {
         // Both the recovery and the inspection load the store, so each runs while the other holds nothing. Only the
         // recovery of a damaged directory depends on who its member is.
         let mut outcome = recovery_outcome(dir, keyring, lone_member());
-        let inspect = || inspect_outline(&dir.listing, keyring, &reading(dir), revision);
+        let tool = || for_tool(lone_member(), Some(dir.path()));
+        let inspect = || inspect_within(&tool(), &dir.listing, keyring, &reading(dir), revision);
         let mut found = inspect();
         // Without the key, a backup would silently lack data.
         if let Some(missing) = missing_key(&found) {
@@ -83,9 +92,11 @@ impl Examined {
             (RecoveryOutcome::Halts(reason), _) => Some(Problem::Refused(reason)),
             (RecoveryOutcome::BeginsAnew(damage), _) => Some(Problem::Repairable(damage)),
             (RecoveryOutcome::GoesOn, Some(damage)) => Some(Problem::Repairable(damage.clone())),
-            (RecoveryOutcome::GoesOn, None) => {
-                found.newest.as_ref().and_then(|newest| newest.unknown).map(Problem::Unknown)
-            }
+            (RecoveryOutcome::GoesOn, None) => found.newest.as_ref().and_then(|newest| {
+                // Recovery reads no value file.
+                let damaged = || unreadable_values(&newest.view).next().map(|value| Problem::Repairable(value.into()));
+                newest.unknown.map(Problem::Unknown).or_else(damaged)
+            }),
         };
         let doubt = Source::doubt(&dir.listing, &|file, offset, len| dir.read(file, offset, len));
         let doubt = dir.marked_as().or(doubt);
@@ -151,6 +162,6 @@ fn member_of(found: &Inspected) -> NodeConfig {
 
 /// Runs the member's startup recovery read-only and returns its outcome.
 fn recovery_outcome(dir: &ReadOnlyDir, keyring: &Keyring, config: NodeConfig) -> RecoveryOutcome {
-    let config = NodeConfig { may_found: false, ..config };
+    let config = NodeConfig { may_found: false, ..for_tool(config, None) };
     Node::try_open(config, keyring, dir.listing.clone(), &reading(dir))
 }

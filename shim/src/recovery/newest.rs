@@ -24,6 +24,7 @@ pub(crate) struct Selection<T> {
 pub(crate) struct Selected<T> {
     pub(crate) dir: PathBuf,
     pub(crate) source: Source,
+    is_intact: bool,
     pub(crate) contents: T,
 }
 
@@ -51,9 +52,9 @@ impl<T> Selection<T> {
             self.all.push((dir.into(), source.clone()));
         }
         // Members with equal logs may store them differently, so the order of the arguments must not decide.
-        let rank = |source: &Source| (source.last, source.owner);
-        if self.newest.as_ref().is_none_or(|newest| rank(&source) > rank(&newest.source)) {
-            self.newest = Some(Selected { dir: dir.into(), source, contents });
+        let rank = |source: &Source, is_intact: bool| (source.last, is_intact, source.owner);
+        if self.newest.as_ref().is_none_or(|newest| rank(&source, is_intact) > rank(&newest.source, newest.is_intact)) {
+            self.newest = Some(Selected { dir: dir.into(), source, is_intact, contents });
         }
         Ok(())
     }
@@ -155,6 +156,12 @@ mod tests {
         for order in [[0, 1, 2], [2, 1, 0], [1, 2, 0]] {
             assert_eq!(select(order.map(|at| (sources[at].clone(), true))), Ok((2, None)));
         }
+    }
+
+    #[test]
+    fn an_intact_directory_is_preferred_to_a_damaged_one_with_the_same_log() {
+        let sources = [(source(1, 3, (3, 9)), true), (source(2, 3, (3, 9)), false)];
+        assert_eq!(select(sources).map(|(id, _)| id), Ok(1));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use sha2::{Digest as _, Sha256};
 use super::source_term::{SourceTerm, highest_in_archive};
 use crate::archive::{ArchiveReader, format_time};
 use crate::config::backups::PointInTime;
+use crate::disk::value_files::for_tool;
 use crate::logging::progress::Progress;
 use crate::os::durable;
 use crate::os::fs::{OpenMode, fs};
@@ -125,7 +126,8 @@ pub(crate) fn for_new_cluster(
 
 /// Returns the settings of a cluster with the members of `view`, for a state that is only saved.
 pub(crate) fn same_cluster(view: &StoreView) -> NodeConfig {
-    NodeConfig::with_etcd_defaults(view.cluster_id(), NodeId(0), view.members().map(Member::from).collect(), 0)
+    let members = view.members().map(Member::from).collect();
+    for_tool(NodeConfig::with_etcd_defaults(view.cluster_id(), NodeId(0), members, 0), None)
 }
 
 /// Writes the same file as `etcdctl snapshot save`: a database and its checksum. The file must not exist.
@@ -136,7 +138,8 @@ pub(crate) fn save(file: &Path, view: &StoreView, term: Term) -> io::Result<()> 
         let mut progress = Progress::new(&Host::start(), "writing the backup", backup.file_bytes());
         let mut checksum = Sha256::new();
         let mut offset = 0;
-        while let Some(piece) = backup.next_piece(PIECE_BYTES) {
+        let unreadable = |value| io::Error::other(format!("cannot read {value}"));
+        while let Some(piece) = backup.try_next_piece(PIECE_BYTES).map_err(unreadable)? {
             checksum.update(&piece);
             written.write_all_at(&piece, offset)?;
             offset += piece.len() as u64;

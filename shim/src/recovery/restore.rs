@@ -25,12 +25,14 @@ pub use crate::config::arguments::Restore;
 use crate::config::backups::PointInTime;
 use crate::config::encryption::KeySource;
 use crate::config::location::Location;
+use crate::disk::value_files::ValueFiles;
 use crate::disk::{DataDir, ReadOnlyDir, etcd_files, performer, wal_dir};
 use crate::encryption::{self, Keys};
 use crate::logging::progress::Progress;
 use crate::os::blocking::Blocking;
 use crate::os::fs::{File, OpenMode, fs};
 use crate::os::host::Host;
+use crate::os::memory::limit_bytes;
 use crate::users::hash_imported_password;
 
 /// The size of the SHA-256 at the end of a backup. The file size shows whether it is there: see `check_checksum`.
@@ -104,13 +106,19 @@ pub(crate) fn write_seed(config: &Config, read: ReadAt<'_>, source: ClusterId, t
     let target = TargetDir::claim(config)?;
     let keys = Keys::load(Host::start(), config.encryption.as_ref(), false)?;
     let encryption = keys.for_writing().map_err(|error| error.to_string())?;
-    let node = config.node_config(0);
+    let node = node_config(config);
     let Restored { state, warnings } = backup::seed_standby(read, &node, source).map_err(|error| error.to_string())?;
     let view = state.view();
     write_directory(config, &node, encryption, &view, term)?;
     target.finish()?;
     let done = format!("seeded a standby with revision {} of cluster {source}", view.revision());
     Ok(warnings.iter().fold(done, |text, warning| format!("{text}\nwarning: {warning}")))
+}
+
+/// Returns the settings of the new member. The values that exceed its budget wait on its own disk.
+fn node_config(config: &Config) -> NodeConfig {
+    let files = ValueFiles::of_tool(&config.data_dir, &config.data_dir);
+    files.configure(config.node_config(0), config.value_memory_bytes, limit_bytes(config.memory_limit_bytes))
 }
 
 fn restore_into_claimed(args: &Restore, config: &Config) -> Result<String, String> {
@@ -126,7 +134,7 @@ fn restore_into_claimed(args: &Restore, config: &Config) -> Result<String, Strin
     let is_encrypted = args.sources().any(|(dir, wal_dir)| encryption::may_be_encrypted(dir, wal_dir));
     let keys = Keys::load(Host::start(), config.encryption.as_ref(), is_encrypted)?;
     let encryption = keys.for_writing().map_err(|error| error.to_string())?;
-    let node = config.node_config(0);
+    let node = node_config(config);
     let Loaded { restored, members, term, remark, mut warnings } = match &archive {
         Some(location) => load_archive(args, location, &node, &keys.keyring()).map_err(cannot_restore(&args.file))?,
         None if fs().is_dir(&args.file) => load_newest(args, &node, &keys.keyring())?,
@@ -202,7 +210,8 @@ fn cannot_restore<E: ToString>(source: &Path) -> impl Fn(E) -> String {
 
 fn load_archive(args: &Restore, location: &Location, node: &NodeConfig, keyring: &Keyring) -> Result<Loaded, String> {
     let blocking = Blocking::new()?;
-    let reader = ArchiveReader::new(&blocking, location)?;
+    let mut reader = ArchiveReader::new(&blocking, location)?;
+    reader.placement = node.clone();
     let (Archived { view, selected, warnings }, revisions, term) = for_new_cluster(&reader, keyring, args.point)?;
     let members = view.members().cloned().collect();
     let revision = view.revision();
@@ -295,7 +304,7 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
         }
     }
     selection.check_history()?;
-    let (Selected { dir, source, mut contents }, incomplete) = selection.finish();
+    let (Selected { dir, source, mut contents, .. }, incomplete) = selection.finish();
     if let Contents::Detcd(examined, files) = &mut contents {
         examined.reload(files, keyring, args.point.revision()?).map_err(cannot_restore(&dir))?;
     }

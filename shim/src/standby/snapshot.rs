@@ -9,17 +9,15 @@ use std::sync::Arc;
 use detcd_core::proto::etcdserverpb as pb;
 use futures_util::stream::{self, StreamExt as _};
 use prost::Message as _;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use sha2::{Digest as _, Sha256};
 
 use crate::client::Client;
 use crate::config::Config;
-use crate::os::fs::{File, OpenMode, fs};
+use crate::disk::scratch::{PAGE_BYTES, ScratchFile};
+use crate::os::fs::{OpenMode, fs};
 use crate::os::host::Host;
 
 const FILE_NAME: &str = "source-snapshot.tmp";
-/// The unit of encryption, and of the writes.
-const PAGE_BYTES: usize = 4096;
 const WRITE_BYTES: usize = 256 * PAGE_BYTES;
 /// The SHA-256 that follows the database.
 const CHECKSUM_BYTES: usize = 32;
@@ -27,8 +25,7 @@ const CHECKSUM_BYTES: usize = 32;
 /// A database of the source, whose checksum was verified.
 pub(crate) struct Snapshot {
     path: PathBuf,
-    file: File,
-    key: Option<LessSafeKey>,
+    file: ScratchFile,
 }
 
 impl Snapshot {
@@ -55,7 +52,7 @@ impl Snapshot {
                 let snapshot = Arc::clone(&snapshot);
                 let write = move || {
                     checksum.update(&piece);
-                    snapshot.write(piece, offset).map(|()| checksum)
+                    snapshot.file.write(piece, offset).map(|()| checksum)
                 };
                 checksum = host.spawn_blocking(write).await.map_err(cannot_write)?;
                 offset += bytes as u64;
@@ -81,38 +78,15 @@ impl Snapshot {
         // A canceled fetch may still be writing to the former file.
         Snapshot::remove_leftover(dir);
         let file = fs().open(&path, OpenMode::CreateNew)?;
-        let key = key.map(|key| LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &key).expect("32 bytes")));
-        Ok(Snapshot { path, file, key })
-    }
-
-    fn write(&self, mut bytes: Vec<u8>, offset: u64) -> io::Result<()> {
-        self.apply_keystream(&mut bytes, offset);
-        self.file.write_all_at(&bytes, offset)
+        Ok(Snapshot { path, file: ScratchFile::new(file, key) })
     }
 
     /// Returns a range of the database, or `None` if it lacks a part of that.
     pub fn read(&self, offset: u64, len: usize) -> Option<Vec<u8>> {
-        let skipped = (offset % PAGE_BYTES as u64) as usize;
-        let start = offset - skipped as u64;
-        if offset.checked_add(len as u64)? > self.file.metadata().ok()?.len {
+        if offset.checked_add(len as u64)? > self.file.len().ok()? {
             return None;
         }
-        let mut bytes = self.file.read_vec_at(skipped + len, start).ok()?;
-        self.apply_keystream(&mut bytes, start);
-        bytes.drain(..skipped);
-        Some(bytes)
-    }
-
-    /// Encrypts or decrypts bytes from the start of a page on. Each page is written once, so no nonce is used twice.
-    fn apply_keystream(&self, bytes: &mut [u8], offset: u64) {
-        let Some(key) = &self.key else { return };
-        for (number, page) in (offset / PAGE_BYTES as u64..).zip(bytes.chunks_mut(PAGE_BYTES)) {
-            let mut nonce = [0; 12];
-            nonce[..8].copy_from_slice(&number.to_le_bytes());
-            let sealed = key.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), page);
-            // No tag is kept, because only this process reads the file.
-            let _tag = sealed.expect("a page is short");
-        }
+        self.file.read(offset, len).ok()
     }
 }
 
@@ -131,9 +105,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let snapshot = Snapshot::create(dir.path(), Some([7; 32])).unwrap();
         let plain: Vec<u8> = b"secret value ".iter().copied().cycle().take(3 * PAGE_BYTES + 512).collect();
-        snapshot.write(plain[..PAGE_BYTES].to_vec(), 0).unwrap();
-        snapshot.write(plain[PAGE_BYTES..].to_vec(), PAGE_BYTES as u64).unwrap();
-        let stored = snapshot.file.read_vec_at(plain.len(), 0).unwrap();
+        snapshot.file.write(plain[..PAGE_BYTES].to_vec(), 0).unwrap();
+        snapshot.file.write(plain[PAGE_BYTES..].to_vec(), PAGE_BYTES as u64).unwrap();
+        let stored = std::fs::read(&snapshot.path).unwrap();
         assert!(!stored.windows(6).any(|bytes| bytes == b"secret"));
         for (offset, len) in [(0, plain.len()), (16, 64), (PAGE_BYTES - 1, 2), (PAGE_BYTES + 5, 2 * PAGE_BYTES + 507)] {
             assert_eq!(snapshot.read(offset as u64, len).as_deref(), Some(&plain[offset..][..len]));

@@ -3,7 +3,8 @@
 //!
 //! The cluster has converged when all of this holds for the connected members that do not refuse to start:
 //! * All serve, follow one leader, and have applied its log.
-//! * No fault has left a trace: a stale member list entry, a NOMEMORY alarm, files under an old key, a spare segment.
+//! * No fault has left a trace: a stale member list entry, a NOMEMORY alarm, files under an old key, a spare segment,
+//!   a damaged value file.
 //! * The cluster has the version that its members support and an incarnation ID, and each member a directory ID.
 //! * A probe has succeeded at each voter, and no client waits for anything.
 //! * The archive has caught up, if the run has one and the cluster has an incarnation ID.
@@ -20,6 +21,7 @@ use std::collections::VecDeque;
 
 use detcd_core::encryption::EncryptionState;
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
+use detcd_core::state_machine::{parse_value_file_name, value_file_name};
 use detcd_core::types::{LogIndex, NodeId, Term};
 use detcd_core::wal::WAL_DIR;
 use detcd_core::{NodeStatus, Phase, Role};
@@ -36,6 +38,10 @@ const NAME: &str = "convergence";
 const SETTLED_NS: u64 = 3_000 * MS;
 /// An entry that a leader proposes by itself must be applied everywhere within this time.
 const ARRIVES_WITHIN_NS: u64 = 2_000 * MS;
+
+/// At this rate and with this many value files, the scrub must find damage before the deadline.
+const FAST_SCRUB_BYTES_PER_S: u64 = 64 << 10;
+const SCRUBBED_FILES_MAX: u64 = 100;
 
 /// Why a run may end without a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -253,6 +259,14 @@ fn lasting_damage(host: &HostState<'_>) -> Option<String> {
         || host.keys.is_some_and(|keys| keys.active_id() != encryption.key)
     {
         return Some("has not rewritten its files for its encryption key".into());
+    }
+    let mut rotten = host.drive.disk.rotten_value_files().filter_map(|file| parse_value_file_name(file));
+    // A slow scrub may not have got there.
+    if config.value_scrub_bytes_per_s >= FAST_SCRUB_BYTES_PER_S
+        && let Some(number) = rotten.find(|rotten| view.value_files().any(|(number, _)| number == *rotten))
+        && view.values_on_disk().files <= SCRUBBED_FILES_MAX
+    {
+        return Some(format!("still uses the damaged file {}", value_file_name(number)));
     }
     let is_preallocated = |file: &&str| file.starts_with(WAL_DIR) && file.ends_with(".tmp");
     let preallocated = host.drive.disk.files().filter(is_preallocated).count();

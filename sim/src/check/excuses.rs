@@ -106,13 +106,15 @@ excuses! {
     Excuses StrictCheckRefuses = "reconfiguration: strict check",
 
     /// `--force-new-cluster` may refuse a disk that was ever corrupted, and a member that has no data yet, is too old,
-    /// or may have been removed.
+    /// or may have been removed. It is not tried on a disk with a damaged value.
     Skips NotForced = "recovery: not forced",
 
     /// A request that is pending during a change of leader or configuration is checked only against its deadline.
     Skips RequestDuringTransition = "requests: transition",
     /// Any write that times out may fail with DeadlineExceeded.
     Excuses WriteMayBeUnsent = "requests: unsent write",
+    /// After a fault in a value file, a put with `prev_kv` may time out early. It has been applied then.
+    Excuses PreviousValueUnreadable = "requests: unreadable previous value",
     /// The rules for a pending request follow the readiness and the authorization that its member reports.
     Trusts ReportedReadiness = "requests: reported state",
 
@@ -129,6 +131,8 @@ excuses! {
     /// From 89 % of its memory limit, or 87 % if its use has grown, a leader may end a transfer during which it has
     /// swept over 1 % of the limit, and drop a log that exceeds its budget by as much.
     Excuses TransferNearAlarm = "storage: transfer near the alarm",
+    /// A leader may end a transfer when it has read from a value file that a fault has affected.
+    Excuses TransferOfDamagedValue = "storage: transfer of a damaged value",
     /// A member reports where its in-memory log begins, when a checkpoint starts, and when snapshot transfers start and
     /// end.
     Trusts ReportedLogBase = "storage: reported log",

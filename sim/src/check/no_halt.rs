@@ -110,6 +110,9 @@ impl NoHaltCheck {
                 self.excuses.count(Excuse::HaltAfterWipe);
             }
             HaltReason::Disk { .. } if host.has_disk_failed => {}
+            // Recovery needs a value that it cannot read, or an entry needs one that the peers have compacted.
+            HaltReason::Disk { what, .. }
+                if what.strip_prefix("read ").is_some_and(|file| host.drive.disk.was_unreadable(file)) => {}
             _ => return Err(finding!("halted: {reason}")),
         }
         Ok(())

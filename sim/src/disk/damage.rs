@@ -236,7 +236,7 @@ impl Disk {
         self.durable_names.get(file).map(|inode| self.inodes[inode].durable.read(offset, len))
     }
 
-    fn overwrite(&mut self, file: &FileName, offset: u64, bytes: Bytes) {
+    pub(super) fn overwrite(&mut self, file: &FileName, offset: u64, bytes: Bytes) {
         let inode = self.inodes.get_mut(&self.durable_names[file]).expect("a name leads to its file");
         inode.durable.write(offset, bytes);
         inode.live = inode.durable.clone();

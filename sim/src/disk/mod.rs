@@ -7,6 +7,8 @@ mod damage;
 mod loss;
 mod outcome;
 mod rope;
+mod value_faults;
+mod value_readers;
 mod wal;
 
 use std::sync::Arc;
@@ -16,12 +18,14 @@ use detcd_core::effect::FileName;
 use detcd_core::{DiskAction, DiskError, DiskReply, Listing};
 
 use crate::prng::{nth, permille};
-use crate::sorted::SortedMap;
+use crate::sorted::{SortedMap, SortedSet};
 pub(crate) use damage::MARKS_FILE;
 pub use damage::{Damage, Damaged};
 pub use loss::{Loss, LostChange};
 pub use outcome::{Image, images};
 use rope::Rope;
+pub(crate) use value_faults::is_value_file;
+pub(crate) use value_readers::{Reading, ValueReaders};
 pub use wal::WalRecord;
 pub(crate) use wal::{WalReader, first_record_bytes, written_records};
 
@@ -144,6 +148,10 @@ pub struct Disk {
     quota_bytes: u64,
     /// While fsyncs are ignored, what a power loss really leaves.
     media: Option<Arc<Disk>>,
+    /// The inodes of the value files that have a flipped bit.
+    rotten: SortedSet<u64>,
+    /// The names of all value files that a fault has affected.
+    unreadable: SortedSet<FileName>,
 }
 
 impl Disk {

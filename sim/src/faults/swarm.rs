@@ -2,6 +2,7 @@
 
 use crate::machine::MachineId;
 use crate::prng::{below, nth, permille};
+use crate::scenario::kinds::Victim;
 use crate::scenario::levels::Level;
 use crate::scenario::{After, Count, Cue, FaultKind, FaultSpec, FaultTarget, Group, Span, When};
 
@@ -73,12 +74,13 @@ pub(crate) fn aimed(aim: Aim, draw: u64, election_timeout_ms: u64) -> Vec<FaultS
     })
 }
 
-/// Returns the kinds from which a swarm of this level draws. The faults of memory and of keys have odds of their own.
-/// No member has to survive a disk that ignores fsync, and a random `crash` includes the kills.
+/// Returns the kinds from which a swarm of this level draws. The faults of memory, keys and value files have odds of
+/// their own. No member has to survive a disk that ignores fsync, and a random `crash` includes the kills.
 fn kinds_of(level: Level) -> Vec<FaultKind> {
     use FaultKind::{KeyChange, Kill, KillAtFsync, KillAtWrite, LowMemory, MemoryLimit, SyncIgnored};
     let is_drawn = |kind: &FaultKind| {
         !matches!(kind, LowMemory | MemoryLimit | KeyChange | SyncIgnored | Kill | KillAtWrite | KillAtFsync)
+            && kind.victim() != Victim::Values
     };
     FaultKind::ALL.iter().copied().filter(|kind| level.supports(*kind)).filter(is_drawn).collect()
 }
@@ -229,6 +231,13 @@ pub(crate) fn small_followers(draw: u64) -> FaultSpec {
     FaultSpec { place: FaultTarget::all_of(Group::Follower), ..template(FaultKind::MemoryLimit, draw) }
 }
 
+/// Draws the faults in value files. Values rot only if `keeps_copies`: no other fault takes a member's data.
+pub(crate) fn of_value_files(draw: u64, keeps_copies: bool) -> impl Iterator<Item = FaultSpec> {
+    let rot = FaultSpec { per_minute: Some(Span::new(10, 120)), ..template(FaultKind::RotValue, nth(draw, 0)) };
+    let read_errors = permille(nth(draw, 1), 400).then(|| template(FaultKind::ReadError, nth(draw, 2)));
+    keeps_copies.then_some(rot).into_iter().chain(read_errors)
+}
+
 /// Draws the template of key changes, from rare to so frequent that they overlap.
 pub(crate) fn key_changes(draw: u64) -> FaultSpec {
     FaultSpec { per_minute: Some(Span::fixed(one_of(draw, &[4, 20, 120]))), ..template(FaultKind::KeyChange, draw) }
@@ -319,6 +328,7 @@ pub(super) fn template(kind: FaultKind, draw: u64) -> FaultSpec {
         | FaultKind::HalfClose
         | FaultKind::ConnectionVanish => (Span::new(100, 8_000), Some(Span::new(200, 1_000))),
         FaultKind::MemoryLimit => (Span::new(500, 3_000), Some(Span::new(800, 2_000))),
+        FaultKind::ReadError => (Span::new(100, 4_000), Some(Span::new(20, 1_000))),
         FaultKind::PowerLoss => (Span::new(50, 2_000), None),
         FaultKind::Crash => (Span::new(10, 5_000), None),
         _ => (Span::new(100, 6_000), None),

@@ -69,6 +69,9 @@ impl Scenario {
             if let Some(short_run) = short_run {
                 settled.shorten(short_run, Regime::draw(prng, focus), focus, self);
             }
+            if self.faults.is_none() && !matches!(focus, Focus::FullDisks | Focus::LongPartition) {
+                settled.add_value_faults(prng.choose(Choice::SwarmDisks, [2]));
+            }
         }
         if let Some(operator) = settled.server.as_mut().and_then(|server| server.operator.as_mut())
             && !operator.layouts.is_empty()
@@ -84,6 +87,16 @@ impl Scenario {
             settled.state_defaults(self);
         }
         settled
+    }
+
+    /// Adds faults in value files to most of the runs that have such files.
+    fn add_value_faults(&mut self, draw: u64) {
+        let has_budget = self.knobs.as_ref().is_some_and(|knobs| knobs.value_budget_bytes.is_some());
+        if has_budget && self.releases.is_none() && permille(draw, 700) {
+            let faults = self.faults.get_or_insert_default();
+            let keeps_copies = self.members.is_none() && faults.iter().all(|fault| fault.kind.damage().is_none());
+            faults.extend(swarm_faults::of_value_files(nth(draw, 0), keeps_copies));
+        }
     }
 
     /// Turns the run that the swarm has drawn for `written` into a short one.

@@ -101,6 +101,14 @@ knobs! {
     compress_step_bytes: 1..=GIB, Member(62), Among(60, 400, [64, 2 << 10]);
     /// If 0, a member compresses nothing, and decompresses the snapshots that it receives.
     compress_values in compresses_values: 0..=1, Member(63), Among(60, 110, [0, 1]);
+    /// Once the store takes more memory than this, large values move to value files. Disabled if omitted.
+    value_budget_bytes: 0..=u64::MAX, Member(69), By(VALUE_FILES, value_budget);
+    /// Shorter values stay in memory.
+    value_file_value_bytes_min: 1..=GIB, Member(70), Among(VALUE_FILES, VALUE_FILES_PERMILLE, [1, 24]);
+    /// The approximate size of a value file.
+    value_file_bytes: 1..=GIB, Member(71), Among(VALUE_FILES, VALUE_FILES_PERMILLE, [128, 4 << 10]);
+    /// The rate at which the scrub reads value files. It reads at most one in each heartbeat interval.
+    value_scrub_bytes_per_s: 1..=u64::MAX, Member(72), Among(VALUE_FILES, VALUE_FILES_PERMILLE / 2, [1, 8 << 10]);
     /// If not 0, background jobs compress values, and encode and verify checkpoints. With 0, three server-level
     /// runs in four still have 1.
     background_threads: 0..=64, Member(64), Sometimes(64, 500, [1, 2]);
@@ -281,6 +289,16 @@ fn lease_checkpoints(_: Prng, draw: u64) -> Option<Span> {
     permille(draw, 500).then(|| Span::new(1_000, max))
 }
 
+/// The swarm's PRNG key for value files, and how many of 1,000 runs have them.
+const VALUE_FILES: u64 = 69;
+const VALUE_FILES_PERMILLE: u64 = 250;
+
+/// In half of the runs with value files, every large value goes there at once.
+fn value_budget(_: Prng, draw: u64) -> Option<Span> {
+    let max = if permille(nth(draw, 0), 500) { 0 } else { 16 << 10 };
+    permille(draw, VALUE_FILES_PERMILLE).then(|| Span::new(0, max))
+}
+
 /// Some runs with alarms have no quota, because the checkers can then say more exactly which writes must be rejected.
 fn quota(prng: Prng, draw: u64) -> Option<Span> {
     (has_alarms(prng) && permille(draw, 700)).then(|| Span::new(40_000, 400_000))
@@ -333,6 +351,17 @@ impl Setting for bool {
 
     fn get(&self) -> Option<u64> {
         Some(u64::from(*self))
+    }
+}
+
+/// A limit, or `None` if the feature is disabled.
+impl Setting for Option<u64> {
+    fn set(&mut self, number: u64) {
+        *self = Some(number);
+    }
+
+    fn get(&self) -> Option<u64> {
+        *self
     }
 }
 

@@ -36,7 +36,11 @@ impl World<'_> {
         self.run.record.say(|| "HEALED: no fault comes any more, and the members have to converge".into());
         // A member with a corrupt disk may still refuse to start, or have no vote until it is repaired. An added member
         // that has never started has no vote until a leader has sent it entries.
-        let is_whole = |host: &Host| !host.refuses() && !host.drive.damages.may_lack && host.process.boot > 0;
+        // One with a damaged value needs a peer that has that value.
+        let is_whole = |host: &Host| {
+            let is_intact = !host.drive.damages.may_lack && host.drive.disk.rotten_value_files().next().is_none();
+            !host.refuses() && is_intact && host.process.boot > 0
+        };
         let counts = |machine: MachineId| self.run.plan.core[machine] && is_whole(&self.cluster[machine]);
         // Added members without a log can vote, but cannot campaign. One that is restarting may have none.
         let has_log = |machine: MachineId| match self.cluster.is_healthy(machine) {

@@ -91,6 +91,8 @@ pub(crate) struct World<'a> {
     turn: Option<Turn>,
     /// The event whose message is to be lost.
     lost_message: Option<u64>,
+    /// The values that have rotted, each with the machine on which it did.
+    rotten_values: crate::sorted::SortedMap<detcd_core::state_machine::Position, MachineId>,
     until: Option<u64>,
     monitor: Option<Arc<dyn Monitor>>,
     previous_release: Option<Open>,
@@ -119,6 +121,7 @@ impl<'a> World<'a> {
             sweep: options.crash.as_ref().map(Sweep::strike),
             turn: options.turn,
             lost_message: options.lost_message,
+            rotten_values: Default::default(),
             until: options.until,
             monitor: options.monitor.clone(),
             previous_release: options.previous_release,

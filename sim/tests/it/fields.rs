@@ -10,6 +10,8 @@ use detcd_sim::scenario::{
 use detcd_sim::{RunOptions, Scenario, run_traced, run_unjudged};
 use toml::{Table, Value};
 
+use crate::figures::VALUE_FILES;
+
 const HEAD: &str = "name = 'test'\nwhy = 'test'\n";
 
 fn table(text: &str) -> Table {
@@ -22,14 +24,16 @@ fn warnings(text: &str) -> Vec<String> {
 
 /// Returns the digest of a short run with `fault`, or `None` if the scenario is rejected or gets a warning.
 fn digest_with(fault: &Table, seed: u64) -> Option<Digest> {
+    let (warmup_ms, knobs) = if fault["kind"] == "read-error".into() { (1_000, VALUE_FILES) } else { (300, "") };
     let text = format!(
-        "{HEAD}nodes = 4\nphases = {{ warmup_ms = 300, faults_ms = 400 }}\nworkload.ops_per_second = 30\n\
-         knobs = {{ heartbeat_interval_ms = 20, election_timeout_ms = 100 }}\n\
+        "{HEAD}nodes = 4\nphases = {{ warmup_ms = {warmup_ms}, faults_ms = 400 }}\nworkload.ops_per_second = 30\n\
+         knobs.heartbeat_interval_ms = 20\nknobs.election_timeout_ms = 100\n{knobs}\
          faults = [{{ kind = 'clock-step', name = 'first', at_ms = [30], strength = 1 }}, {}]",
         Value::Table(fault.clone())
     );
     let scenario = Scenario::parse("", &text).ok().filter(|scenario| scenario.warnings().is_empty())?;
-    Some(run_unjudged(&scenario, seed, &RunOptions { until: Some(600_000_000), ..RunOptions::default() }).digest)
+    let until = Some((warmup_ms + 300) * 1_000_000);
+    Some(run_unjudged(&scenario, seed, &RunOptions { until, ..RunOptions::default() }).digest)
 }
 
 #[test]

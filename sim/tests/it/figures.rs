@@ -8,6 +8,9 @@ use detcd_sim::{RunReport, Scenario};
 /// Puts alone, of one size.
 pub const PUTS: &str =
     "workload.plain_requests = true\nworkload.long_values_permille = 0\nworkload.mix = { put = 1, others = 0 }\n";
+/// Each value moves into a file of its own.
+pub const VALUE_FILES: &str =
+    "knobs.value_budget_bytes = 0\nknobs.value_file_value_bytes_min = 1\nknobs.value_file_bytes = 1\n";
 /// A first election that is over before the load begins.
 pub const QUICK: &str = "knobs.heartbeat_interval = '50ms'\nknobs.election_timeout = '400ms'\n";
 

@@ -78,8 +78,9 @@ fn the_workload_follows_the_rate() {
 
 #[test]
 fn every_kind_of_fault_begins_and_ends_under_all_checkers() {
-    // These have no effect alone on three members.
-    let idle = [FaultKind::Ring, FaultKind::SyncIgnored, FaultKind::MemoryLimit];
+    // These have no effect alone on three members, or without value files.
+    let idle =
+        [FaultKind::Ring, FaultKind::SyncIgnored, FaultKind::MemoryLimit, FaultKind::RotValue, FaultKind::ReadError];
     for kind in FaultKind::ALL.iter().filter(|kind| kind.is_of_core_level() && !idle.contains(kind)) {
         let place = if *kind == FaultKind::PowerLoss { "" } else { "leader" };
         let strength = match kind.strengths() {

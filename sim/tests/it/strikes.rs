@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use detcd_sim::scenario::FaultKind::{self, *};
 use detcd_sim::{RunOptions, RunReport, run_traced};
 
-use crate::figures::{PUTS, scenario};
+use crate::figures::{PUTS, VALUE_FILES, scenario};
 
 /// What the faults of a run on five members have done. Members are given by their numbers.
 #[derive(Default)]
@@ -18,7 +18,7 @@ struct Struck {
 fn strike(faults: &str, rest: &str, seed: u64) -> Struck {
     let text = format!(
         "nodes = 5\nphases.warmup = '500ms'\nphases.faults = '500ms'\n{PUTS}workload.ops_per_second = 40\n\
-         knobs = {{ heartbeat_interval = '20ms', election_timeout = '100ms' }}\nfaults = [{faults}]\n{rest}"
+         knobs.heartbeat_interval = '20ms'\nknobs.election_timeout = '100ms'\nfaults = [{faults}]\n{rest}"
     );
     let mut struck = Struck::default();
     let options = RunOptions { worded: Some(0..0), until: Some(1_001_000_000), ..RunOptions::default() };
@@ -45,12 +45,15 @@ fn each_kind_strikes_its_targets_and_stops_no_other_member() {
             Some(range) => format!(", strength = {}", 10.max(*range.start())),
             None => String::new(),
         };
-        let fault = format!("{{ kind = '{}', place = '{place}', at = 0{duration}{strength} }}", kind.name());
-        let Struck { report, died, cut } = strike(&fault, "", 1);
+        // The first value file takes a moment.
+        let (at_ms, knobs) = if kind == RotValue { (300, VALUE_FILES) } else { (0, "") };
+        let fault = format!("{{ kind = '{}', place = '{place}', at = '{at_ms}ms'{duration}{strength} }}", kind.name());
+        let Struck { report, died, cut } = strike(&fault, knobs, 1);
         let targets = BTreeSet::from_iter(report.impact.faults.iter().map(|fault| fault.machine.as_deref()));
         assert_eq!(targets, if kind == PowerLoss { [None].into() } else { [Some("m2"), Some("m4")].into() }, "{fault}");
         let duration_ms = if kind.is_instant() { 0 } else { 400 };
-        assert!(report.impact.faults.iter().all(|it| (it.start_ms, it.duration_ms) == (500, duration_ms)), "{fault}");
+        let times = (500 + at_ms, duration_ms);
+        assert!(report.impact.faults.iter().all(|it| (it.start_ms, it.duration_ms) == times), "{fault}");
         let stopped: &[u64] = match kind {
             PowerLoss => &[1, 2, 3, 4, 5],
             Crash | Kill | Restart | WriteError | SyncError | RotTail | Rot | MisdirectedWrite | Wipe => &[2, 4],

@@ -5,6 +5,7 @@ use crate::archive::names::Base;
 use crate::log::SnapshotMeta;
 use crate::pinned::Pinned;
 use crate::snapshot::SnapshotWriter;
+use crate::state_machine::Unreadable;
 use crate::time::Instant;
 
 /// A part has at least this many chunks, so that it exceeds its intended size by little.
@@ -35,16 +36,27 @@ impl BaseUpload {
     }
 
     /// Returns the name and the contents of the first part that is not stored.
-    pub fn next_part(&mut self, about_bytes: usize) -> (String, &[u8]) {
-        let (plain, is_last) = self.part.get_or_insert_with(|| {
-            let mut plain = Vec::new();
-            while plain.len() < about_bytes {
-                let Some(chunk) = self.writer.next_chunk(about_bytes / CHUNKS_PER_PART) else { return (plain, true) };
-                plain.extend_from_slice(&chunk);
-            }
-            (plain, false)
-        });
-        (if *is_last { self.base.name() } else { self.base.part_name(self.base.parts) }, plain)
+    ///
+    /// # Errors
+    /// Fails if a value cannot be read from disk. The upload must be abandoned then.
+    pub fn next_part(&mut self, about_bytes: usize) -> Result<(String, &[u8]), Box<Unreadable>> {
+        let part = match self.part.take() {
+            Some(part) => part,
+            None => self.write_part(about_bytes)?,
+        };
+        let (plain, is_last) = self.part.insert(part);
+        Ok((if *is_last { self.base.name() } else { self.base.part_name(self.base.parts) }, plain))
+    }
+
+    fn write_part(&mut self, about_bytes: usize) -> Result<(Vec<u8>, bool), Box<Unreadable>> {
+        let mut plain = Vec::new();
+        while plain.len() < about_bytes {
+            let Some(chunk) = self.writer.try_next_chunk(about_bytes / CHUNKS_PER_PART)? else {
+                return Ok((plain, true));
+            };
+            plain.extend_from_slice(&chunk);
+        }
+        Ok((plain, false))
     }
 
     /// Returns the parts that nothing will refer to. A failed upload of the base itself may have taken effect.

@@ -108,7 +108,7 @@ impl Health {
 pub enum Event {
     /// A base is complete.
     BaseStored(Point),
-    /// A base was given up, because the store made no progress or memory is scarce.
+    /// A base was given up, because the store made no progress, memory is scarce, or a value is damaged.
     BaseAbandoned,
     /// The archive lacks the entries before this index, and this member does not have them.
     Gap(LogIndex),
@@ -423,10 +423,10 @@ impl Archiver {
             Job::PutKeyUse(used) => put(history.join(&used.name()), &[]),
             Job::PutSegment(segment, entries) => put(history.join(&segment.name()), &std::mem::take(entries).encode()),
             Job::Audit => self.upkeep.audit_listing().expect(PLANNED).request(history),
-            Job::PutPart => {
-                let (name, plain) = self.upkeep.upload.as_mut().expect(PLANNED).next_part(self.config.object_bytes);
-                put(history.join(&name), plain)
-            }
+            Job::PutPart => match self.upkeep.upload.as_mut().expect(PLANNED).next_part(self.config.object_bytes) {
+                Ok((name, plain)) => put(history.join(&name), plain),
+                Err(_) => self.abandon_unreadable_base(),
+            },
             Job::Inventory => self.upkeep.full_store.listing.as_ref().expect(PLANNED).request(history),
             Job::ReadPeerClock => Request::ReadPeerClock,
             Job::DeleteAbandoned(name) => Request::Delete { name: history.join(name) },

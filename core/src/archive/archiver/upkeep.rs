@@ -15,7 +15,7 @@ use crate::archive::backlog::{Backlog, MemberState};
 use crate::archive::catalog::Chain;
 use crate::archive::names::{Base, History, KeyLink, Point, index_of};
 use crate::archive::reader::Problem;
-use crate::archive::requests::{Listing, Page, Reply};
+use crate::archive::requests::{Listing, Page, Reply, Request};
 use crate::input::MemoryUse;
 use crate::pinned::Pinned;
 use crate::seed;
@@ -195,6 +195,16 @@ impl Archiver {
             self.upkeep.abandoned_parts.extend(upload.abandon());
             self.events.push(Event::BaseAbandoned);
         }
+    }
+
+    /// Abandons a base that needs a damaged value, which the member repairs meanwhile. Returns a request in place of
+    /// the one that was planned.
+    pub(super) fn abandon_unreadable_base(&mut self) -> Request {
+        let parts = self.upkeep.upload.take().map(BaseUpload::abandon);
+        self.upkeep.abandoned_parts.extend(parts.unwrap_or_default());
+        self.events.push(Event::BaseAbandoned);
+        self.job = Some(Job::ReadPeerClock);
+        Request::ReadPeerClock
     }
 
     /// Abandons a base before the memory that it pins raises the NOMEMORY alarm. Call it like [`Archiver::expire`].

@@ -19,10 +19,12 @@ use super::names::{Base, DIVERGED, History, KEYS, KeyLink, Point, Segment};
 use super::object::{self, Entries, Unusable, archive_keys};
 use super::requests::{Contents, MISSING};
 use super::timeline::Stamps;
+use crate::config::NodeConfig;
 use crate::encryption::{Keyring, MasterKey};
 use crate::snapshot::SnapshotLoader;
 use crate::state_machine::{StateMachine, StoreView};
-use crate::types::LogIndex;
+use crate::types::{ClusterId, LogIndex, NodeId};
+use crate::values::spool::spool;
 
 const TWO_CLUSTERS: &str = "two clusters with one identity have written here, so the last revisions may be either's";
 
@@ -46,6 +48,12 @@ pub trait Objects {
     /// Returns the store's error.
     fn list_after(&self, dir: &str, after: &str, enough: usize) -> Result<Vec<String>, String> {
         Ok(self.list(dir)?.into_iter().filter(|name| name.as_str() > after).take(enough).collect())
+    }
+
+    /// Returns the settings by which a state from this store is kept within memory, if any. Only those of value files
+    /// count.
+    fn placement(&self) -> Option<NodeConfig> {
+        None
     }
 
     /// Reads objects. They are named all at once, so that the store can read ahead.
@@ -265,9 +273,9 @@ impl<'a> Archive<'a> {
             self.leave_out_locked()?;
             return Ok(None);
         };
-        let mut replay = Replay::new(state, goal);
+        let mut replay = Replay::new(state, goal, self.tool_config());
         let is_whole = self.read_segments(&chain.segments, &mut |segment, it| replay.apply(segment, &it, visit))?;
-        Ok(is_whole.then_some(replay))
+        replay.spool_error.take().map_or(Ok(is_whole.then_some(replay)), Err)
     }
 
     /// Passes segments to `take`. At the first unusable one, it removes that and returns false.
@@ -287,10 +295,24 @@ impl<'a> Archive<'a> {
         Ok(is_whole)
     }
 
+    fn tool_config(&self) -> NodeConfig {
+        let defaults = NodeConfig::with_etcd_defaults(ClusterId(0), NodeId(0), Vec::new(), 0);
+        self.objects.placement().iter().fold(defaults, NodeConfig::with_value_files_of)
+    }
+
     fn load(&mut self, base: Base) -> Result<Option<StateMachine>, String> {
         let names = base.object_names().map(|name| self.history.join(&name)).collect();
         let mut loader = SnapshotLoader::new();
-        if !self.read(names, &mut |plain| loader.feed(&plain).map_err(|error| error.to_string()))? {
+        let config = self.tool_config();
+        let mut spooled = Ok(());
+        let is_whole = self.read(names, &mut |plain| {
+            loader.feed(&plain).map_err(|error| error.to_string())?;
+            spooled = loader.store_to_place().map_or(Ok(()), |store| spool(&config, store));
+            spooled.clone()
+        })?;
+        // That is no fault of the archive, so no older base must be used instead.
+        spooled.map_err(|error| format!("cannot write a temporary file: {error}"))?;
+        if !is_whole {
             return Ok(None);
         }
         let is_named = |view: &StoreView| {

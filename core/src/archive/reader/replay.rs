@@ -4,10 +4,12 @@ use super::Visit;
 use crate::archive::catalog::Goal;
 use crate::archive::names::{Segment, short};
 use crate::archive::object::Entries;
+use crate::backup::spool_state;
 use crate::config::{CLUSTER_VERSION, NodeConfig};
+use crate::effect::HaltReason;
 use crate::node::{compression_backlog_bytes, decode_supported};
-use crate::state_machine::{Asker, Compressor, StateMachine, StoreView};
-use crate::types::{LogIndex, NodeId};
+use crate::state_machine::{Compressor, StateMachine, StoreView};
+use crate::types::LogIndex;
 
 /// A state to which segments are being applied.
 pub(super) struct Replay {
@@ -18,16 +20,17 @@ pub(super) struct Replay {
     /// The entry that has made the goal's revision, and the one that has made the next, if they were replayed.
     pub made_by: Option<LogIndex>,
     pub changed_by: Option<LogIndex>,
-    /// Values are compressed as by a member with these settings, so that the state takes as little memory.
+    /// Values are compressed and moved out of memory as on a member with these settings.
     config: NodeConfig,
     compressor: Compressor,
+    /// A failure of the temporary files, which is no fault of the segment.
+    pub spool_error: Option<String>,
 }
 
 impl Replay {
-    pub fn new(state: StateMachine, goal: Goal) -> Replay {
-        let config = NodeConfig::with_etcd_defaults(state.as_view().cluster_id(), NodeId(0), Vec::new(), 0);
+    pub fn new(state: StateMachine, goal: Goal, config: NodeConfig) -> Replay {
         let compressor = Compressor::new(config.compress_value_bytes_min);
-        Replay { state, goal, found: None, made_by: None, changed_by: None, config, compressor }
+        Replay { state, goal, found: None, made_by: None, changed_by: None, config, compressor, spool_error: None }
     }
 
     /// Returns the state at the goal.
@@ -45,7 +48,7 @@ impl Replay {
                 self.found = Some(self.state.view());
             }
             let before = (self.goal == Goal::Revision(revision)).then(|| self.state.view());
-            self.state.apply_for(entry.index, &command, Asker::IsElsewhere);
+            self.state.apply_reading(entry.index, &command).map_err(|value| self.failed(&value.into()))?;
             if self.state.as_view().revision() > revision {
                 visit(self.state.as_view());
                 self.found = self.found.take().or(before);
@@ -62,6 +65,10 @@ impl Replay {
         if let Some(bytes) = compression_backlog_bytes(&self.config, &self.state).filter(|_| self.found.is_none()) {
             self.state.compress(&mut self.compressor, bytes);
         }
-        Ok(())
+        spool_state(&self.config, &mut self.state).map_err(|reason| self.failed(&reason))
+    }
+
+    fn failed(&mut self, reason: &HaltReason) -> String {
+        self.spool_error.insert(reason.to_string()).clone()
     }
 }

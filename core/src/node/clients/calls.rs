@@ -62,6 +62,8 @@ pub(crate) enum Reason {
     QuotaAlarm,
     /// The promotion of a standby that is drained, or the end of that takeover.
     Promotion,
+    /// The values on disk that a write to a sole member needs, to be read.
+    Values,
 }
 
 /// The kind of a call, which determines the error that it gets on a timeout.

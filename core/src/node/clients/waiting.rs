@@ -41,6 +41,8 @@ impl Clients {
             Reason::ScanBudget => self.waiting.scan_budget.push_back(call),
             Reason::QuotaAlarm => self.waiting.quota_alarm.push_back(call),
             Reason::Promotion => self.waiting.promotion.push_back(call),
+            // The store knows which read is for which call.
+            Reason::Values => {}
         }
         self.calls.set_state(call, CallState::Waiting(reason, Box::new(request)));
     }

@@ -28,9 +28,12 @@ use crate::node::log::short_learners::ShortLearners;
 use crate::node::log::successors::Successors;
 use crate::node::log::writes::WritesInFlight;
 use crate::node_status::Role;
+use crate::state_machine::value_file::VALUE_FILE_MAGIC;
 use crate::state_machine::{Command, StoreView};
 use crate::time::Instant;
 use crate::types::{LeaseId, LogIndex, NodeId, Term, WriteId};
+use crate::values::directory::ValueDirectory;
+use crate::values::new_file::Io;
 use crate::wal;
 
 /// The reason why a proposal was not accepted. Nothing was appended.
@@ -66,6 +69,7 @@ pub(crate) struct Log {
     pub(crate) writer: wal::Writer,
     pub(crate) disk: DiskQueue,
     pub(crate) jobs: JobQueue,
+    pub(crate) value_files: ValueDirectory,
     /// The WAL writes that are not durable yet, with their start times.
     pub(crate) writes: WritesInFlight,
     /// The commit index that is known to be durable in the WAL.
@@ -96,7 +100,13 @@ pub(crate) struct Log {
 
 impl Log {
     /// Creates the log from the recovered Raft state and the opened WAL.
-    pub(crate) fn new(consensus: Consensus, writer: wal::Writer, disk: DiskQueue, jobs: JobQueue) -> Log {
+    pub(crate) fn new(
+        consensus: Consensus,
+        writer: wal::Writer,
+        disk: DiskQueue,
+        jobs: JobQueue,
+        value_files: ValueDirectory,
+    ) -> Log {
         Log {
             durable_commit: consensus.commit(),
             commit_write: None,
@@ -105,6 +115,7 @@ impl Log {
             writer,
             disk,
             jobs,
+            value_files,
             writes: WritesInFlight::default(),
             linger_until: Instant::default(),
             ticks: 0,
@@ -120,6 +131,13 @@ impl Log {
             full_peers: FullPeers::default(),
             short_learners: ShortLearners::default(),
         }
+    }
+
+    /// Lends `work` what it needs to write a value file.
+    pub(crate) fn with_io<T>(&mut self, ctx: &NodeContext, work: impl FnOnce(&mut Io<'_>) -> T) -> T {
+        let Log { writer, disk, jobs, value_files, .. } = self;
+        let generate_key = &mut || writer.generate_key(VALUE_FILE_MAGIC);
+        work(&mut Io { config: &ctx.config, disk, jobs, directory: value_files, generate_key })
     }
 
     /// Returns whether this member is the leader of the term `asked` and is not stopping.

@@ -97,6 +97,9 @@ impl Member {
             let cost_bytes = request.cost_bytes().saturating_add(kept_bytes);
             self.check_memory(cost_bytes)?;
             self.check_quota(call, cost_bytes, kept_bytes > 0, out)?;
+            if waited_for != Some(Reason::Values) {
+                self.check_values(call, request)?;
+            }
         }
         Ok(())
     }
@@ -223,7 +226,7 @@ impl Member {
     }
 
     /// Admits a waiting call again, unless it has been canceled or has timed out.
-    fn resume(&mut self, call: CallId, out: &mut Outputs) {
+    pub(super) fn resume(&mut self, call: CallId, out: &mut Outputs) {
         if let Some((reason, request)) = self.clients.calls.end_wait(call) {
             self.admit(call, request, Some(reason), out);
         }

@@ -58,6 +58,8 @@ impl Member {
             }
             Body::HashRequest(request) => self.store.hashes.request(HashRequester::Member(from), request.revision),
             Body::HashReply(reply) => self.maintenance.comparison.on_reply(from, reply),
+            Body::ValueFetch(fetch) => self.store.on_value_fetch(&self.ctx, &mut self.log, from, &fetch, out),
+            Body::ValueReply(reply) => self.store.on_value_reply(&self.ctx, &mut self.log, from, &reply, out),
         }
     }
 

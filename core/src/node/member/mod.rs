@@ -23,6 +23,7 @@ mod stopping;
 mod stranded;
 mod timers;
 mod upgrade;
+mod values;
 mod watch_streams;
 
 use crate::config::NodeConfig;
@@ -54,9 +55,10 @@ use crate::node::snapshots::checkpoint::Checkpoints;
 use crate::node::store::Store;
 use crate::node_status::Role;
 use crate::peer::Speaker;
-use crate::state_machine::{StateMachine, StoreView};
+use crate::state_machine::{Position, StateMachine, StoreView};
 use crate::time::Instant;
 use crate::types::{CallId, DiskOp, NodeId, Term, WriteId};
+use crate::values::directory::ValueDirectory;
 use crate::wal;
 
 /// The result of recovery, from which a [`Member`] is built.
@@ -69,6 +71,9 @@ pub(super) struct MemberStart {
     pub(super) writer: wal::Writer,
     pub(super) disk: DiskQueue,
     pub(super) checkpoints: Checkpoints,
+    pub(super) value_files: ValueDirectory,
+    /// The value files of the state that are missing or too short.
+    pub(super) incomplete_files: Vec<u64>,
     /// The ID of the data directory.
     pub(super) directory: u64,
     pub(super) abstention_marker: AbstentionMarker,
@@ -138,7 +143,7 @@ impl Member {
         let speaker = Speaker { cluster, member, version, directory, ..Speaker::default() };
         let mut member = Member {
             clients: Clients::new(DeferredQueue::new(start.read_barrier, config.compares_itself)),
-            log: Log::new(Consensus::open(&config, consensus), writer, disk, JobQueue::new(&config)),
+            log: Log::new(Consensus::open(&config, consensus), writer, disk, JobQueue::new(&config), start.value_files),
             store: Store::new(&config, state),
             maintenance: Maintenance::new(&config, now),
             snapshots: Snapshots::new(checkpoints, start.damaged_files),
@@ -169,6 +174,7 @@ impl Member {
             rekeying: start.rekeying,
             abstention_marker: start.abstention_marker,
         };
+        member.store.values.collection.suspects.extend(start.incomplete_files);
         member.resume_abstention(start.is_directory_published, out);
         member.clients.proposals.begin_after(initial_sequence(&member.ctx.config));
         member.log.consensus.set_identity(speaker);
@@ -219,7 +225,11 @@ impl Member {
             Input::Stream { stream, op } => self.on_stream_op(stream, op, out),
             Input::DiskDone { op, result } => self.disk_done(op, &result, out),
             Input::Hashed { id, hash } => self.store.hashes.hashed(id, hash),
-            Input::JobDone { id } => self.snapshots.job_done(id, &mut self.log.disk),
+            Input::JobDone { id } => {
+                self.snapshots.job_done(id, &mut self.log);
+                self.store.values.job_done(id, &mut self.log);
+            }
+            Input::Unreadable { revision, sub } => self.store.on_unreadable_reported(Position { revision, sub }),
             Input::Memory(memory) => self.on_memory_measured(memory, out),
             Input::ActiveKey(key) => self.change_key(key, out),
             Input::HandOn => self.log.transfer_to_best_successor(&self.ctx),
@@ -260,6 +270,7 @@ impl Member {
             | Input::Hashed { .. }
             | Input::JobDone { .. }
             | Input::Memory(_)
+            | Input::Unreadable { .. }
             | Input::ActiveKey(_)
             | Input::HandOn
             | Input::Stop => {}
@@ -330,10 +341,11 @@ impl Member {
                 if result.is_ok() {
                     self.rekeying.succeeded(op);
                 }
-                if !self.abstention_disk_done(op, result)
+                if !self.value_disk_done(op, result, out)
+                    && !self.abstention_disk_done(op, result)
                     && !self.diverged_peer_disk_done(op, result)
                     && let Err(reason) =
-                        self.snapshots.file_done(&self.ctx, &mut self.log, &self.store, op, result, out)
+                        self.snapshots.file_done(&self.ctx, &mut self.log, &mut self.store, op, result, out)
                 {
                     self.halt(reason);
                 }

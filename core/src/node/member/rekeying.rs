@@ -1,7 +1,8 @@
 //! Brings a member's files under its active master key, and determines when no other key is needed.
 //!
-//! No file is rewritten in place. The WAL rotates, a checkpoint replaces everything older, and both directories are
-//! fsynced. A crash at any point leaves an ordinary data directory, from which the next boot continues.
+//! No file is rewritten in place. The WAL rotates, each value file is collected, a checkpoint replaces everything
+//! older, and both directories are fsynced. A crash at any point leaves an ordinary data directory, from which
+//! the next boot continues.
 
 use crate::config::NodeConfig;
 use crate::effect::{DiskAction, HaltReason, Outputs};
@@ -89,6 +90,7 @@ impl Member {
         } else if self.rekeying.syncs.is_none()
             && self.log.writer.matches_active_key()
             && self.snapshots.all_match(self.log.writer.active_key())
+            && self.snapshots.all_value_files_match(&self.log, &self.store, self.log.writer.active_key())
             && self.snapshots.damaged_files.is_empty()
             && !self.ctx.is_stopping
         {

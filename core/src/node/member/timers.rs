@@ -138,11 +138,14 @@ impl Member {
 
     /// Names the work that did not fit into the last step, if there is any. The next `settle` continues it.
     fn leftover_work(&self) -> Option<&'static str> {
-        let is_apply_blocked = || self.log.is_syncing_commit() || self.store.waits_for_compression();
+        let is_apply_blocked =
+            || self.log.is_syncing_commit() || self.store.waits_for_compression() || self.store.waits_for_values();
         if self.is_batching {
             Some("a batch of calls")
         } else if !self.store.unapplied.is_empty() && !is_apply_blocked() {
             Some("entries to apply")
+        } else if self.store.has_records_to_replace() {
+            Some("records of a value file")
         } else if self.store.watches.has_work() {
             Some("events to deliver")
         } else if self.store.leases.has_work() {
@@ -181,6 +184,8 @@ impl Member {
         log.write_watermark();
         log.advance_ticks();
         snapshots.sending_tick(ctx, log, store, maintenance.memory.is_scarce, maintenance.memory.is_low(), out);
+        store.tick_values(ctx, log, out);
+        snapshots.tick_value_files(ctx, log, store, out);
     }
 
     fn tick_requests(&mut self, out: &mut Outputs) {
@@ -190,7 +195,10 @@ impl Member {
     }
 
     fn tick_maintenance(&mut self, out: &mut Outputs) {
-        let needs_entry = self.rewrite_needs_entry();
+        // Each checkpoint needs a higher index.
+        let checkpoints = &self.snapshots.checkpoints;
+        let needs_entry = self.rewrite_needs_entry()
+            || checkpoints.frees_files && checkpoints.newest_index() == self.log.consensus.last();
         let Member { ctx, clients, log, store, maintenance, .. } = self;
         maintenance.attributes.publish(ctx, clients, log, store, out);
         if needs_entry {

@@ -5,7 +5,8 @@
 //! the WAL. Only when that is durable are older WAL segments and checkpoints removed. The planted bug
 //! `scenarios/bugs/snap-wal-order` reverses this order.
 
-use crate::disk_queue::DiskQueue;
+use std::collections::BTreeSet;
+
 use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Outputs};
 use crate::encryption::KeyId;
 use crate::input::{DiskError, DiskReply, MemoryUse};
@@ -27,9 +28,6 @@ const ENTRY_FLAT_BYTES: u64 = 64;
 
 /// On a full disk, a checkpoint is due when the log has grown by the state's size divided by this number.
 const CRAMPED_GROWTH: u64 = 8;
-
-/// The log since the last checkpoint grows to at most this multiple of [`crate::NodeConfig::log_bytes_max`].
-const LOG_FACTOR_MAX: u64 = 32;
 
 /// The in-memory log may grow to this multiple of its byte and entry limits while followers receive a snapshot or catch
 /// up after one.
@@ -70,6 +68,18 @@ pub(crate) struct Checkpoints {
     pub(crate) newest_key: Option<KeyId>,
     /// The same for the file of `pending_record`.
     pub(super) pending_key: Option<KeyId>,
+    /// What `newest` and the checkpoint of `pending_record` keep on the disk.
+    pub(crate) newest_extent: Extent,
+    pub(super) pending_extent: Extent,
+    /// Whether another checkpoint is wanted for the disk space that it frees (`value_files.rs`).
+    pub(crate) frees_files: bool,
+}
+
+/// The size of a checkpoint file, and the value files that it names.
+#[derive(Clone, Default)]
+pub(crate) struct Extent {
+    pub(crate) size_bytes: u64,
+    pub(crate) value_files: BTreeSet<u64>,
 }
 
 struct Writing {
@@ -79,6 +89,7 @@ struct Writing {
     file: CheckpointFile,
     /// The previous `state_bytes` and `applied_bytes`, which are restored if this checkpoint is abandoned.
     before: (u64, u64),
+    value_files: BTreeSet<u64>,
 }
 
 impl Checkpoints {
@@ -97,6 +108,9 @@ impl Checkpoints {
             pending_record: None,
             newest_key: None,
             pending_key: None,
+            newest_extent: Extent::default(),
+            pending_extent: Extent::default(),
+            frees_files: false,
         }
     }
 
@@ -108,6 +122,14 @@ impl Checkpoints {
     fn began(&mut self, state: &StateMachine) {
         (self.state_bytes, self.applied_bytes) = (stored_bytes(state), 0);
         self.version = state.as_view().version();
+        self.frees_files = false;
+    }
+
+    /// Returns whether one of the checkpoints that [`Checkpoints::kept`] returns names this value file.
+    pub(super) fn names(&self, number: u64) -> bool {
+        let writing = self.writing.iter().map(|writing| &writing.value_files);
+        let durable = [&self.newest_extent.value_files, &self.pending_extent.value_files];
+        writing.chain(durable).any(|files| files.contains(&number))
     }
 
     /// Returns the checkpoints whose files exist or are being written.
@@ -148,9 +170,9 @@ impl Checkpoints {
     }
 }
 
-/// Returns the size of the state as this member stores it.
+/// Returns the size of the state in a checkpoint of this member.
 pub(super) fn stored_bytes(state: &StateMachine) -> u64 {
-    state.as_view().stored_bytes()
+    state.as_view().resident_bytes()
 }
 
 /// Returns this member's share of [`crate::NodeConfig::checkpoint_stagger_percent`].
@@ -166,10 +188,11 @@ impl Snapshots {
     pub(crate) fn checkpoint_step(&mut self, ctx: &NodeContext, log: &mut Log, store: &Store, out: &mut Outputs) {
         if self.checkpoint_is_due(ctx, log, store) {
             let meta = store.applied_meta(log);
-            let chunks = SnapshotWriter::new(store.state.view(), meta.clone(), ctx.config.cluster_id);
+            let chunks = SnapshotWriter::new(store.state.view(), meta.clone(), ctx.config.cluster_id).referring();
             let file = CheckpointFile::new(&meta, log.writer.generate_key(SEALED_MAGIC), Some(chunks));
             let before = (self.checkpoints.state_bytes, self.checkpoints.applied_bytes);
-            self.checkpoints.writing = Some(Writing { meta, view: store.state.view(), file, before });
+            let value_files = store.state.as_view().store.mvcc.history.files.numbers().collect();
+            self.checkpoints.writing = Some(Writing { meta, view: store.state.view(), file, before, value_files });
             self.checkpoints.began(&store.state);
             out.mark(Mark::CheckpointBegun);
         }
@@ -194,22 +217,22 @@ impl Snapshots {
     }
 
     /// Passes a job's completion to the files that are being written.
-    pub(crate) fn job_done(&mut self, id: JobId, disk: &mut DiskQueue) {
+    pub(crate) fn job_done(&mut self, id: JobId, log: &mut Log) {
         let own = self.checkpoints.writing.as_mut().map(|writing| &mut writing.file);
-        own.into_iter().chain(self.receiving.file()).for_each(|file| file.job_done(id, disk));
+        own.into_iter().chain(self.receiving.file()).for_each(|file| file.job_done(id, &mut log.disk));
+        self.receiving.placer.file.iter_mut().for_each(|file| file.job_done(id, &mut log.value_files, &mut log.disk));
     }
 
     fn checkpoint_is_due(&self, ctx: &NodeContext, log: &Log, store: &Store) -> bool {
-        let Checkpoints { newest_index, state_bytes, applied_bytes, not_before_tick, .. } = self.checkpoints;
+        let Checkpoints { newest_index, state_bytes, applied_bytes, not_before_tick, frees_files, .. } =
+            self.checkpoints;
         let since = store.applied().0 - newest_index.0;
         // A new cluster version needs a checkpoint: an older binary rejects its format, but would skip unknown entries.
         let raised = store.state.as_view().version() > self.checkpoints.version;
         let is_free = !self.checkpoints.is_busy() && self.receiving.is_idle();
         let may = is_free && !ctx.is_stopping && !self.reserve.needs_first_allocation(log);
         let long = since >= ctx.config.checkpoint_entries.max(1) || applied_bytes >= ctx.config.log_bytes_max;
-        let share_bytes = state_bytes / 100 * ctx.config.checkpoint_growth_percent;
-        // A restart replays the WAL since the last checkpoint, so its size is bounded however large the state is.
-        let growth_bytes = share_bytes.min(ctx.config.log_bytes_max.saturating_mul(LOG_FACTOR_MAX));
+        let growth_bytes = state_bytes / 100 * ctx.config.checkpoint_growth_percent;
         let is_turn = |excess_bytes| excess_bytes >= growth_bytes / 100 * stagger_percent(ctx, store);
         let grown = long && applied_bytes.checked_sub(growth_bytes).is_some_and(is_turn);
         // When the WAL is out of space, a checkpoint releases its old segments, ideally before a write is rejected. The
@@ -219,7 +242,7 @@ impl Snapshots {
         // Without a reserve, a checkpoint of a state that has shrunk frees the difference.
         let shrunk =
             log.lacks_reserve && stored_bytes(&store.state) < state_bytes / CRAMPED_GROWTH * (CRAMPED_GROWTH - 1);
-        let wanted = raised || grown || since > 0 && (cramped || shrunk || !log.writer.has_space());
+        let wanted = raised || grown || since > 0 && (cramped || shrunk || frees_files || !log.writer.has_space());
         let rewrites = self.checkpoints.rewrite_at(log).is_some_and(|index| index <= store.applied());
         may && (wanted || rewrites) && log.ticks >= not_before_tick && log.writer.has_space_for(0, Claim::Relief)
     }
@@ -260,7 +283,7 @@ impl Snapshots {
         &mut self,
         ctx: &NodeContext,
         log: &mut Log,
-        store: &Store,
+        store: &mut Store,
         op: DiskOp,
         result: &Result<DiskReply, DiskError>,
         out: &mut Outputs,
@@ -273,6 +296,7 @@ impl Snapshots {
                     writing.file.retry(&mut log.disk);
                 }
                 self.receiving.retry_file(&mut log.disk);
+                store.values.collection.retry(&mut log.disk);
                 return Ok(());
             }
         }
@@ -294,6 +318,8 @@ impl Snapshots {
                 FileProgress::Complete => {
                     let written = self.checkpoints.writing.take().expect("looked at");
                     self.checkpoints.pending_key = written.file.key();
+                    self.checkpoints.pending_extent =
+                        Extent { size_bytes: written.file.written_bytes(), value_files: written.value_files };
                     out.effects.push(Effect::Discard(Garbage(written.view)));
                     self.append_snapshot_record(ctx, log, written.meta);
                     return Ok(());
@@ -355,6 +381,7 @@ impl Snapshots {
         }
         self.checkpoints.newest_index = meta.index;
         self.checkpoints.newest_key = self.checkpoints.pending_key;
+        self.checkpoints.newest_extent = std::mem::take(&mut self.checkpoints.pending_extent);
         log.writer.release_before(meta.index.next(), &mut log.disk);
         out.mark(Mark::CheckpointDurable);
     }

@@ -14,16 +14,19 @@ use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::snapshots::Snapshots;
+use crate::node::snapshots::checkpoint::Extent;
 use crate::node::snapshots::headroom::Headroom;
 use crate::node::snapshots::read_back::ReadBack;
 use crate::node::snapshots::receive::Received;
 use crate::node::store::Store;
 use crate::node::store::compression::Compression;
 use crate::node::store::recent_digests::RecentDigests;
+use crate::node::store::values::Values;
 use crate::snapshot::{SnapshotError, SnapshotLoader};
 use crate::state_machine::StateMachine;
 use crate::time::Instant;
 use crate::types::{DiskOp, NodeId, WriteId};
+use crate::values::placer::Placer;
 
 /// For this many election timeouts, loading waits for the memory of the old store, which readers may still hold and
 /// which another thread frees. After that, the new store itself is probably what takes the memory.
@@ -43,6 +46,7 @@ pub(super) struct Accepted {
     pub(super) meta: SnapshotMeta,
     /// The master key of its file.
     pub(super) key: Option<KeyId>,
+    file_bytes: u64,
     hard_state: Option<HardState>,
 }
 
@@ -70,8 +74,35 @@ impl Installing {
         }
     }
 
+    /// Returns the numbers of the value files of the snapshot's state.
+    pub(super) fn value_files(&self) -> Vec<u64> {
+        match &self.stage {
+            Stage::Loading { read_back, .. } => read_back.loader.snapshot().value_files().collect(),
+            Stage::Recording { state, .. } => state.as_view().store.mvcc.history.files.numbers().collect(),
+        }
+    }
+
+    /// Moves the values that have been loaded to disk, if that is due, and reads the next piece of the file.
+    pub(super) fn place_and_load(
+        &mut self,
+        ctx: &NodeContext,
+        log: &mut Log,
+        (placer, headroom): (&mut Placer, &Headroom),
+        out: &mut Outputs,
+    ) {
+        if let Stage::Loading { read_back, .. } = &mut self.stage
+            && let Some(store) = read_back.loader.store_to_place()
+            && log.with_io(ctx, |io| placer.advance(io, store, 0))
+        {
+            out.mark(Mark::ValueFileWrittenWhileLoading);
+        }
+        if !placer.is_progressing() {
+            self.continue_loading(ctx, log, headroom);
+        }
+    }
+
     /// Reads the next piece of the file, unless that has to wait for memory.
-    pub(super) fn continue_loading(&mut self, ctx: &NodeContext, log: &mut Log, headroom: &Headroom) {
+    fn continue_loading(&mut self, ctx: &NodeContext, log: &mut Log, headroom: &Headroom) {
         let lacks_memory = headroom.reaches(MemoryUse::RECOVERED_PERCENT, self.memory_bytes());
         if let Stage::Loading { read_back, may_wait_until } = &mut self.stage
             && (!lacks_memory || ctx.now >= *may_wait_until)
@@ -97,7 +128,9 @@ impl Snapshots {
         out.mark(if ready.replaced_last > meta.index { Mark::SnapshotOverLongerLog } else { Mark::SnapshotInstalled });
         out.notes.push(Note::Installing { index: meta.index, term: meta.term });
         store.discard_unapplied(out);
-        let accepted = Accepted { from: announced.from, meta, key: file.key(), hard_state: ready.hard_state };
+        let file_bytes = file.written_bytes();
+        let accepted =
+            Accepted { from: announced.from, meta, key: file.key(), file_bytes, hard_state: ready.hard_state };
         match received {
             Received::InMemory(state) => self.record_snapshot(ctx, log, accepted, state, out),
             Received::OnDisk { .. } => {
@@ -160,6 +193,8 @@ impl Snapshots {
         log.writes.begin(write, ctx.now);
         self.checkpoint_replaced(log, &state, write, accepted.meta.clone(), out);
         self.checkpoints.pending_key = accepted.key;
+        self.checkpoints.pending_extent = Extent { size_bytes: accepted.file_bytes, ..Extent::default() };
+        self.receiving.placer = Placer::default();
         self.receiving.installing = Some(Installing { accepted, stage: Stage::Recording { write, state } });
     }
 
@@ -179,6 +214,7 @@ impl Snapshots {
         let Stage::Recording { state, .. } = stage else { unreachable!("its record is durable") };
         store.hashes.forget(out);
         store.compression = Compression::new(&ctx.config);
+        store.values = Values::default();
         let before = std::mem::replace(&mut store.state, state.with_index_width(ctx.config.index_width));
         out.effects.push(Effect::Discard(Garbage(before.view())));
         let state = store.state.digest();

@@ -36,6 +36,7 @@ use crate::snapshot::{SEALED_MAGIC, SnapshotError, SnapshotLoader, checkpoint_na
 use crate::state_machine::{StateMachine, StoreView};
 use crate::time::Instant;
 use crate::types::{DiskOp, NodeId, Term};
+use crate::values::placer::Placer;
 
 /// A transfer is abandoned after this many election timeouts without a chunk. That is longer than the sender's own
 /// timeout, because continuing is cheaper than restarting while the sender still has the snapshot.
@@ -50,6 +51,8 @@ pub(crate) struct Receiving {
     fetch: Option<Fetch>,
     pub(super) installing: Option<Installing>,
     pub(crate) headroom: Headroom,
+    /// Moves the values of the state that is being built to disk, if it outgrows the budget.
+    pub(crate) placer: Placer,
     /// A newer snapshot that the same leader announced after the current one had fully arrived. It is fetched
     /// afterwards.
     announced: Option<Announced>,
@@ -112,6 +115,8 @@ struct Arriving {
     unverified: Vec<Bytes>,
     /// Verified chunks that wait for the disk, in groups that end with a checksum.
     waiting: VecDeque<Vec<Bytes>>,
+    /// Whether the loader must take nothing more until a value file is written.
+    is_placing: bool,
 }
 
 impl Receiving {
@@ -132,6 +137,19 @@ impl Receiving {
         self.fetch.as_ref().map(|fetch| &fetch.announced.meta).or(installed)
     }
 
+    /// Returns the numbers of the value files of the incoming state.
+    pub(super) fn value_files(&self) -> Vec<u64> {
+        let mut numbers = self.installing.as_ref().map(Installing::value_files).unwrap_or_default();
+        match self.fetch.as_ref().map(|fetch| &fetch.stage) {
+            Some(Stage::Fetching(arriving)) => numbers.extend(arriving.loader.value_files()),
+            Some(Stage::Finishing(Some(state)) | Stage::Loaded(Received::InMemory(state))) => {
+                numbers.extend(state.as_view().store.mvcc.history.files.numbers());
+            }
+            _ => {}
+        }
+        numbers
+    }
+
     /// Takes the complete snapshot, to install it.
     pub(super) fn take_received(&mut self) -> (Announced, CheckpointFile, Received) {
         let Some(Fetch { announced, file, stage: Stage::Loaded(received), .. }) = self.fetch.take() else {
@@ -145,6 +163,9 @@ impl Arriving {
     /// The chunks that wait for the disk shrink the window, once they would fill it. If memory is too tight for the
     /// snapshot's state, they do so at once, and all buffers together take one window.
     fn capacity(&self) -> usize {
+        if self.is_placing {
+            return 0;
+        }
         let waiting: usize = self.waiting.iter().map(Vec::len).sum();
         let spare = if self.loader.keeps_state() { self.window } else { 0 };
         self.window.saturating_sub(waiting.saturating_sub(spare))
@@ -236,6 +257,29 @@ impl Fetch {
         }
     }
 
+    /// Moves values of the snapshot's state to disk, if that is due. Returns whether a paused loader may go on.
+    fn place(
+        &mut self,
+        ctx: &NodeContext,
+        log: &mut Log,
+        placer: &mut Placer,
+        own: &StoreView,
+        out: &mut Outputs,
+    ) -> bool {
+        let Stage::Fetching(Arriving { loader, is_placing, .. }) = &mut self.stage else { return false };
+        // A store that will need value files anyway shares the budget with the one that it replaces.
+        let beside_bytes = if loader.is_of_large_store() { own.memory_bytes() } else { 0 };
+        match loader.store_to_place() {
+            Some(store) if !self.is_whole => {
+                if log.with_io(ctx, |io| placer.advance(io, store, beside_bytes)) {
+                    out.mark(Mark::ValueFileWrittenWhileLoading);
+                }
+            }
+            _ => *placer = Placer::default(),
+        }
+        std::mem::replace(is_placing, placer.is_progressing()) && !*is_placing
+    }
+
     /// If this member is a learner and the snapshot has turned out not to fit, returns by how much it would grow.
     fn excess_bytes(&self, ctx: &NodeContext, headroom: &Headroom, own: &StoreView) -> Option<u64> {
         if !self.announced.meta.conf_state.learners.contains(&ctx.config.node_id) {
@@ -249,6 +293,12 @@ impl Fetch {
             }
             Stage::Verifying(read_back) => {
                 read_back.loader.snapshot().skim()?.size().total_bytes().saturating_sub(own.total_bytes())
+            }
+            // Only the pass over the file shows how much of it can stay on disk.
+            Stage::Fetching(Arriving { loader, .. })
+                if loader.allows_placement() && ctx.config.value_budget_bytes.is_some() =>
+            {
+                return None;
             }
             Stage::Fetching(_) => self.received_bytes.saturating_sub(own.total_bytes()),
             Stage::Finishing(_) | Stage::Loaded(_) => return None,
@@ -418,17 +468,21 @@ impl Snapshots {
 
     /// Does what the memory allows: loads on, continues on disk only, or gives up.
     fn receiving_fit(&mut self, ctx: &NodeContext, log: &mut Log, own: &StoreView, out: &mut Outputs) {
-        let Receiving { fetch, installing, headroom, .. } = &mut self.receiving;
+        let Receiving { fetch, installing, headroom, placer, .. } = &mut self.receiving;
         if let Some(installing) = installing {
-            installing.continue_loading(ctx, log, headroom);
+            installing.place_and_load(ctx, log, (placer, headroom), out);
         }
         let Some(fetch) = fetch else { return };
         fetch.spill_if_tight(headroom, own, out);
+        let may_continue = fetch.place(ctx, log, placer, own, out);
         if let Some(growth_bytes) = fetch.excess_bytes(ctx, headroom, own) {
             out.mark(Mark::SnapshotTooLarge);
             headroom.refuse(ctx, growth_bytes, fetch.received_bytes);
             self.receiving.announced = None;
             self.receiving_abandon(log, out);
+        } else if may_continue {
+            self.receiving_take(ctx, log, out);
+            self.receiving_send_fetch(ctx, out);
         }
     }
 
@@ -500,6 +554,11 @@ impl Snapshots {
     ) -> Result<(), HaltReason> {
         let own = store.state.as_view();
         if self.loading_read_done(ctx, log, op, result, out)? {
+            return Ok(());
+        }
+        if let Some(file) = &mut self.receiving.placer.file
+            && file.disk_done(op, result, &mut log.disk)?
+        {
             return Ok(());
         }
         if let Some(Fetch { stage: Stage::Verifying(read_back), .. }) = &mut self.receiving.fetch
@@ -627,6 +686,7 @@ impl Snapshots {
         }
         fetch.file.abandon(&self.damaged_files, &mut log.disk);
         fetch.stage.discard(out);
+        self.receiving.placer = Placer::default();
         out.activity.events.push(Event::SnapshotFetchAbandoned);
     }
 

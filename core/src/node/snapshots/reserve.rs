@@ -20,6 +20,9 @@ use crate::types::DiskOp;
 /// reserve.
 const RETRY_TICKS: u64 = 10;
 
+/// A store with value files also reserves this many, so that collection can copy the survivors of a deletion.
+const VALUE_FILES: u64 = 2;
+
 /// The maximum size of a checkpoint's header, which lists the members.
 const HEADER_BYTES_MAX: u64 = 16 << 10;
 
@@ -64,7 +67,7 @@ pub(crate) enum ReserveProgress {
 }
 
 /// Returns an upper bound on the size of the next checkpoint. A record's stored size exceeds its size in the file.
-fn checkpoint_bytes(store: &Store) -> u64 {
+pub(super) fn checkpoint_bytes(store: &Store) -> u64 {
     snapshot_bytes(store.state.as_view()) + HEADER_BYTES_MAX
 }
 
@@ -81,7 +84,8 @@ impl Reserve {
         }
         // The WAL gets free space before the reserve does, because a deletion needs an entry.
         let may_grow = !is_busy && !ctx.is_stopping && !log.writer.lacks_space() && log.ticks >= self.next_tick;
-        let needed_bytes = checkpoint_bytes + ctx.config.wal_segment_bytes;
+        let value_files = if store.state.as_view().has_value_files() { VALUE_FILES } else { 0 };
+        let needed_bytes = checkpoint_bytes + ctx.config.wal_segment_bytes + value_files * ctx.config.value_file_bytes;
         if !may_grow || !matches!(self.stage, Stage::Idle) {
             return;
         }

@@ -7,6 +7,7 @@
 //! loses them before they raise the NOMEMORY alarm, which would stop the writes of the whole cluster.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::activity::Event;
 use crate::effect::Outputs;
@@ -21,8 +22,10 @@ use crate::peer::Body;
 use crate::pinned::Pinned;
 use crate::proto::detcdpeer as pb;
 use crate::snapshot::SnapshotWriter;
+use crate::state_machine::{Record, Unreadable};
 use crate::time::Instant;
 use crate::types::{LogIndex, NodeId, Revision};
+use crate::values::directory::{Fetched, Purpose};
 
 /// An attempt fails after this many election timeouts without a request from the follower.
 pub(crate) const IDLE_ELECTION_TIMEOUTS: u32 = 3;
@@ -49,6 +52,22 @@ struct Attempt {
     pinned: Pinned,
     /// How much of its file the follower has read back, in its current pass.
     read_bytes: u64,
+    /// The value files of the window's view.
+    value_files: Vec<u64>,
+}
+
+impl Attempt {
+    /// Sends chunks, and starts to read the values of the next ones.
+    fn send(&mut self, ctx: &NodeContext, log: &mut Log, to: NodeId, numbers: Range<u64>, out: &mut Outputs) {
+        for number in numbers {
+            let (data, last) = self.window.chunk(number);
+            let SnapshotMeta { index, term, .. } = self.meta;
+            let chunk = pb::SnapshotChunk { index: index.0, term: term.0, chunk: number, last, data, gone: false };
+            ctx.send_peer(to, Body::SnapshotChunk(chunk), out);
+        }
+        let wanted = self.window.wanted(chunks_in_flight_max(&ctx.config));
+        log.value_files.read(Purpose::Snapshot(to, self.meta.index), wanted, &mut log.disk);
+    }
 }
 
 /// A follower that has received its snapshot, but not yet the log after it.
@@ -69,6 +88,11 @@ impl Sending {
         let sent = self.to.values().map(|attempt| attempt.meta.index);
         let needed = sent.chain(self.catching_up.values().map(|follower| follower.needs_after));
         needed.filter(|index| *index >= base).min()
+    }
+
+    /// Returns the numbers of the value files that the transfers may still read.
+    pub(super) fn value_files(&self) -> impl Iterator<Item = u64> {
+        self.to.values().flat_map(|attempt| attempt.value_files.iter().copied())
     }
 
     /// Returns whether a transfer is in progress.
@@ -108,7 +132,7 @@ impl Snapshots {
             log.consensus.snapshot_sent(to, false);
             return false;
         }
-        let writer = SnapshotWriter::new(store.state.view(), meta.clone(), ctx.config.cluster_id);
+        let writer = SnapshotWriter::new(store.state.view(), meta.clone(), ctx.config.cluster_id).supplied();
         let window = Window::new(writer, ctx.config.checkpoint_chunk_bytes, ctx.config.election_timeout, ctx.now);
         let until = sending_until(ctx);
         self.sending.forget(to, false, out);
@@ -117,8 +141,38 @@ impl Snapshots {
         let compacted = store.state.as_view().compacted();
         let pinned = Pinned::new(store.state.as_view(), self.memory());
         self.sending.newest = pinned;
-        self.sending.to.insert(to, Attempt { meta: meta.clone(), window, until, compacted, pinned, read_bytes: 0 });
+        let value_files = store.state.as_view().store.mvcc.history.files.numbers().collect();
+        let attempt = Attempt { meta: meta.clone(), window, until, compacted, pinned, read_bytes: 0, value_files };
+        self.sending.to.insert(to, attempt);
         true
+    }
+
+    /// Takes values that were read for the snapshot of `index`, and sends the chunks that have waited for them. Returns
+    /// the damaged ones. Those end the attempt, and the next one finds them repaired.
+    pub(crate) fn on_values_read(
+        &mut self,
+        ctx: &NodeContext,
+        log: &mut Log,
+        (to, index): (NodeId, LogIndex),
+        fetched: Vec<Fetched>,
+        out: &mut Outputs,
+    ) -> Vec<(Record, Box<Unreadable>)> {
+        let mut damaged = Vec::new();
+        let Some(attempt) = self.sending.to.get_mut(&to).filter(|it| it.meta.index == index) else { return damaged };
+        for (record, stored) in fetched {
+            match stored {
+                Ok(stored) => attempt.window.supply(&record, stored),
+                Err(unreadable) => damaged.push((record, unreadable)),
+            }
+        }
+        if damaged.is_empty() {
+            let numbers = attempt.window.resume(ctx.now, out);
+            attempt.send(ctx, log, to, numbers, out);
+        } else {
+            self.sending.forget(to, false, out);
+            log.consensus.snapshot_sent(to, false);
+        }
+        damaged
     }
 
     /// Handles a follower's fetch request, which says which chunk it needs next and how many it can take, by sending
@@ -151,11 +205,7 @@ impl Snapshots {
             WindowAction::Overtaken => {}
             WindowAction::Send(numbers) => {
                 attempt.until = until;
-                let chunks: Vec<_> = numbers.map(|number| (number, attempt.window.chunk(number))).collect();
-                for (chunk, (data, last)) in chunks {
-                    let chunk = pb::SnapshotChunk { index, term, chunk, last, data, gone: false };
-                    ctx.send_peer(from, Body::SnapshotChunk(chunk), out);
-                }
+                attempt.send(ctx, log, from, numbers, out);
             }
             // The follower asks for chunks that this attempt has not sent, so both sides restart the transfer.
             WindowAction::Ahead => {

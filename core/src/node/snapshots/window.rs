@@ -12,6 +12,7 @@ use bytes::Bytes;
 use crate::config::NodeConfig;
 use crate::effect::{Effect, Garbage, Outputs};
 use crate::snapshot::SnapshotWriter;
+use crate::state_machine::Record;
 use crate::time::{Instant, nanos};
 
 /// This many chunks may always be in flight. It is the whole window of release 0.4.0.
@@ -25,6 +26,9 @@ const STARTUP_GAIN: u64 = 5;
 
 /// With chunks of the default size this is 16 MiB, four times Linux's default limit on a socket's send buffer.
 const CHUNKS_IN_FLIGHT_MAX: usize = 64;
+
+/// The values on disk are read this many chunks ahead, at most.
+const CHUNKS_READ_AHEAD_MAX: usize = 16;
 
 /// The size of the chunks on a slow link, and at the start of a transfer.
 const CHUNK_BYTES_MIN: usize = 16 << 10;
@@ -64,6 +68,8 @@ pub(crate) struct Window {
     /// When the transfer began, or the follower last acknowledged a chunk or read a part of its file back.
     pub(crate) progressed_at: Instant,
     resent_at: Instant,
+    /// How many chunks the follower's last request has allowed to be in flight.
+    count_max: usize,
 }
 
 struct Chunk {
@@ -100,6 +106,7 @@ impl Window {
             bytes_per_s_max: 0,
             progressed_at: now,
             resent_at: now,
+            count_max: 0,
         }
     }
 
@@ -130,8 +137,23 @@ impl Window {
         let begin = self.sent.max(first);
         // Only progress lets the window grow.
         let count_max = if again { CHUNKS_IN_FLIGHT_MIN } else { (begin - first) as usize + CHUNKS_PER_STEP_MAX };
-        let count = self.fill(capacity.min(count_max), out);
-        let end = first + count as u64;
+        self.count_max = capacity.min(count_max);
+        let unsent = self.resume(now, out);
+        if !unsent.is_empty() {
+            return WindowAction::Send(unsent);
+        }
+        if again && unsent.end > first && self.is_overdue(now) {
+            self.resent_at = now;
+            return WindowAction::Send(first..first + 1);
+        }
+        WindowAction::Send(first..first)
+    }
+
+    /// Returns the chunks to send that the last request allows, and whose values have been read.
+    pub(crate) fn resume(&mut self, now: Instant, out: &mut Outputs) -> Range<u64> {
+        let begin = self.sent.max(self.first);
+        let count = self.fill(self.count_max, out);
+        let end = self.first + count as u64;
         if begin < end {
             self.sent = end;
             let mut bytes = 0;
@@ -139,13 +161,21 @@ impl Window {
                 bytes += chunk.data.len();
                 chunk.sent.get_or_insert((now, bytes));
             }
-            return WindowAction::Send(begin..end);
         }
-        if again && end > first && self.is_overdue(now) {
-            self.resent_at = now;
-            return WindowAction::Send(first..first + 1);
+        begin..end
+    }
+
+    /// Returns the records on disk that the writer will need for its next `chunks`, each only once.
+    pub(crate) fn wanted(&mut self, chunks: usize) -> Vec<Record> {
+        let ahead_bytes = self.write_bytes.saturating_mul(chunks.min(CHUNKS_READ_AHEAD_MAX));
+        self.writer.as_mut().map(|writer| writer.wanted(ahead_bytes)).unwrap_or_default()
+    }
+
+    /// Takes the value or frame of such a record.
+    pub(crate) fn supply(&mut self, record: &Record, stored: Vec<u8>) {
+        if let Some(writer) = &mut self.writer {
+            writer.supply(record, stored);
         }
-        WindowAction::Send(first..first)
     }
 
     /// Returns whether the first chunk has taken twice the time that the link needs. Each resend doubles the wait.
@@ -198,12 +228,15 @@ impl Window {
         }
     }
 
-    /// Produces chunks until `count` are buffered or the snapshot ends.
+    /// Produces chunks until `count` are buffered, the snapshot ends, or a value has not been read yet.
     fn make(&mut self, count: usize, out: &mut Outputs) {
         while self.made.len() < count
             && let Some(writer) = &mut self.writer
         {
             if self.uncut.is_empty() {
+                if writer.is_blocked(self.write_bytes) {
+                    return;
+                }
                 let Some(bytes) = writer.next_chunk(self.write_bytes) else { return self.discard(out) };
                 self.uncut = bytes;
             }

@@ -11,7 +11,7 @@ use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::state_machine::footprint::long_read;
 use crate::state_machine::txn::SCAN_BYTES_PER_KEY;
-use crate::state_machine::{Asker, Command, LeaseChange, StoreView};
+use crate::state_machine::{Asker, Command, LeaseChange, Record, Slice, StoreView};
 use crate::types::{LogIndex, NodeId, Term};
 
 /// The overhead that each entry adds to that budget.
@@ -47,13 +47,19 @@ impl Store {
     /// Returns whether apply does not keep up: it has used up the step's slice, it waits for compression, or a wakeup
     /// has left entries unapplied. A compaction may wait for watchers, and a membership change for an fsync.
     pub(crate) fn is_apply_behind(&self, budget: &StepBudget) -> bool {
-        budget.is_slice_spent() || self.compression.is_behind || budget.is_wakeup() && !self.unapplied.is_empty()
+        budget.is_slice_spent() || self.must_pause() || budget.is_wakeup() && !self.unapplied.is_empty()
+    }
+
+    /// Returns whether no further entry may begin before values have been compressed, or have moved to disk.
+    fn must_pause(&self) -> bool {
+        self.compression.is_behind || self.values.is_behind
     }
 
     /// Drops the committed entries that a snapshot supersedes, including one that is partly applied.
     pub(crate) fn discard_unapplied(&mut self, out: &mut Outputs) {
         self.unapplied.clear();
         self.unapplied_bytes = 0;
+        self.values.prefetch.release();
         if let Some(copy) = self.state.abandon_entry() {
             out.mark(Mark::SlicedEntryAbandoned);
             out.effects.push(Effect::Discard(Garbage(copy)));
@@ -62,8 +68,9 @@ impl Store {
 
     /// Takes the next committed entry, unless this step must apply no more.
     pub(crate) fn pop_committed(&mut self, budget: &StepBudget) -> Option<Entry> {
-        let may_apply = if self.state.is_applying() { budget.is_wakeup() } else { !self.compression.is_behind };
-        if may_apply && !budget.is_slice_spent() { self.unapplied.pop_front() } else { None }
+        let may_apply = if self.state.is_applying() { budget.is_wakeup() } else { !self.must_pause() };
+        let is_blocked = budget.is_slice_spent() || self.values.prefetch.is_blocked;
+        if may_apply && !is_blocked { self.unapplied.pop_front() } else { None }
     }
 
     /// Does what must precede an entry, and returns whether it can be applied now, as a part of `batch`. If not, the
@@ -91,7 +98,7 @@ impl Store {
             }
             return false;
         }
-        if !self.prepare_slice(ctx, command, out) {
+        if !self.prepare_slice(ctx, log, command, out) || !self.prepare_response(ctx, log, command, out) {
             return false;
         }
         let Some(compaction) = command.compaction() else { return true };
@@ -100,15 +107,46 @@ impl Store {
     }
 
     /// Does the next slice of an entry's work, and returns whether it was the last.
-    fn prepare_slice(&mut self, ctx: &mut NodeContext, command: &Command<'_>, out: &mut Outputs) -> bool {
+    fn prepare_slice(
+        &mut self,
+        ctx: &mut NodeContext,
+        log: &mut Log,
+        command: &Command<'_>,
+        out: &mut Outputs,
+    ) -> bool {
         let is_first = !self.state.is_applying();
-        let slice = self.state.prepare(command, ctx.config.apply_slice_keys);
+        let is_held = |record: &Record| self.values.prefetch.held.has(record);
+        let slice = match self.state.prepare_holding(command, ctx.config.apply_slice_keys, &is_held) {
+            Ok(slice) => {
+                if self.state.is_applying() {
+                    self.values.prefetch.release();
+                }
+                slice
+            }
+            Err(missing) => {
+                self.fetch_for_entry(missing, log, out);
+                Slice::default()
+            }
+        };
         ctx.budget.spend_slice(slice.cost_keys);
         report_work(&mut ctx.budget, slice.scanned_keys, slice.deleted_keys, out);
-        if is_first && !slice.is_last {
+        if is_first && !slice.is_last && self.state.is_applying() {
             out.mark(Mark::EntryInSlices);
         }
         slice.is_last
+    }
+
+    /// Fetches the previous value for this member's own put, and returns whether that is done. If it is damaged, the
+    /// put is applied without it.
+    fn prepare_response(&mut self, ctx: &NodeContext, log: &mut Log, command: &Command<'_>, out: &mut Outputs) -> bool {
+        let previous = self.missing_previous(command).filter(|record| !self.values.repair.is_damaged(record));
+        match previous.cloned() {
+            Some(record) if ctx.sequence_of(command).is_some() => {
+                self.fetch_for_entry(vec![record], log, out);
+                false
+            }
+            _ => true,
+        }
     }
 
     /// Applies one prepared entry, of which `command` is the decoded data. `is_awaited` says whether a local call
@@ -140,9 +178,12 @@ impl Store {
         self.begin_lease_clock(ctx, entry);
         let keys_max = ctx.config.scan_keys_max / SHORT_TXNS_PER_STEP;
         let is_sliced = self.state.is_applying();
-        let read = if is_awaited { long_read(command, self.state.as_view(), keys_max, is_sliced) } else { None };
+        let slice_keys = ctx.config.apply_slice_keys;
+        let view = self.state.as_view();
+        let read = if is_awaited { long_read(command, view, keys_max, slice_keys, is_sliced) } else { None };
+        let lacks_previous = is_awaited && self.missing_previous(command).is_some();
         let read = read.map(|request| (request, self.state.view()));
-        let asker = if is_awaited && read.is_none() { Asker::Waits } else { Asker::IsElsewhere };
+        let asker = if is_awaited && read.is_none() && !lacks_previous { Asker::Waits } else { Asker::IsElsewhere };
         let compacted = self.state.as_view().compacted();
         let before = command.compaction().map(|_| self.state.view());
         let checked_at = self.is_noted(command).then(|| self.state.as_view().revision());
@@ -154,6 +195,7 @@ impl Store {
         }
         let was_standby = self.state.as_view().standby().is_some();
         let applied = self.state.apply_for(entry.index, command, asker);
+        self.values.prefetch.release();
         if was_standby && self.state.as_view().standby().is_none() && self.leads_with_entry(log, entry) {
             self.leases.lead(ctx.now);
         }
@@ -185,7 +227,9 @@ impl Store {
         ctx.budget.spend_slice((self.state.as_view().swept_bytes() - swept_before) / SCAN_BYTES_PER_KEY);
         self.unapplied_bytes -= entry.data.len() as u64;
         let clears_checkpoint = self.update_lease_clock(ctx, entry.index, applied.leases, out);
-        Outcome { result: applied.result, read, clears_checkpoint }
+        // The put has taken effect, so its client must not get an error that invites a retry.
+        let result = if lacks_previous { applied.result.and(Err(Status::Timeout)) } else { applied.result };
+        Outcome { result, read, clears_checkpoint }
     }
 
     /// Starts the lease clock if `entry`, which is about to be applied, is the first of this leader's term. At that

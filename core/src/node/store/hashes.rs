@@ -189,7 +189,7 @@ impl Hashes {
         let Some((view, revision)) = next else { return };
         let id = HashId(self.last_id.0 + 1);
         self.last_id = id;
-        self.written_bytes_max = written_bytes(&view) + (view.stored_bytes() / WRITTEN_PARTS).max(WRITTEN_BYTES_MIN);
+        self.written_bytes_max = written_bytes(&view) + (view.resident_bytes() / WRITTEN_PARTS).max(WRITTEN_BYTES_MIN);
         self.begun = Some((id, HashReply { revision, compacted: view.store.mvcc.compacted(), hash: 0 }));
         out.effects.push(Effect::Hash(HashWork { id, view, revision }));
     }
@@ -197,7 +197,7 @@ impl Hashes {
 
 /// Returns the stored size of all records that the store has had since it was loaded.
 fn written_bytes(view: &StoreView) -> u64 {
-    view.stored_bytes() + view.swept_bytes()
+    view.resident_bytes() + view.swept_bytes()
 }
 
 /// Passes a compaction's view to the driver to drop, since that may free many records.

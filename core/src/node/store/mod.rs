@@ -8,6 +8,7 @@ pub(crate) mod divergence;
 pub(crate) mod hashes;
 pub(crate) mod recent_digests;
 pub(crate) mod repacking;
+pub(crate) mod values;
 pub(crate) mod watch_auth;
 
 use std::collections::VecDeque;
@@ -24,6 +25,7 @@ use crate::node::store::divergence::DivergenceCheck;
 use crate::node::store::hashes::Hashes;
 use crate::node::store::recent_digests::RecentDigests;
 use crate::node::store::repacking::Repacking;
+use crate::node::store::values::Values;
 use crate::node::store::watch_auth::UnverifiedWatchers;
 use crate::proto::etcdserverpb as etcd;
 use crate::proto::etcdserverpb::ResponseHeader;
@@ -45,6 +47,7 @@ pub(crate) struct Store {
     pub(crate) leads_in: Option<Term>,
     pub(crate) compression: Compression,
     repacking: Repacking,
+    pub(crate) values: Values,
     pub(crate) hashes: Hashes,
     pub(crate) divergence: DivergenceCheck,
     pub(crate) digests: RecentDigests,
@@ -68,6 +71,7 @@ impl Store {
             leads_in: None,
             compression: Compression::new(config),
             repacking: Repacking::default(),
+            values: Values::default(),
             hashes: Hashes::default(),
             divergence: DivergenceCheck::default(),
             unverified_watchers: UnverifiedWatchers::default(),
@@ -84,6 +88,7 @@ impl Store {
         self.hashes.forget(out);
         self.compression = Compression::new(&ctx.config);
         self.repacking = Repacking::default();
+        self.values = Values::default();
         self.watches.pause(out);
         out.effects.push(Effect::Discard(Garbage(self.state.unload())));
     }

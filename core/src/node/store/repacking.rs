@@ -56,7 +56,7 @@ impl Store {
         *swept_bytes = view.swept_bytes().min(*swept_bytes);
         // Each pass may grow the use a little, so only the alarm replaces one that has paused.
         let is_running = pass.as_ref().is_some_and(|pass| pass.due_at.is_some() || need != Need::Alarm);
-        let has_freed = view.swept_bytes() - *swept_bytes > view.stored_bytes() / FREED_PARTS;
+        let has_freed = view.swept_bytes() - *swept_bytes > view.resident_bytes() / FREED_PARTS;
         if matches!(need, Need::Scarce | Need::Alarm) && has_freed && !is_running && !view.is_sweeping() {
             *swept_bytes = view.swept_bytes();
             let used_bytes_max = memory.used_bytes + memory.share_bytes(GROWTH_PERCENT);

@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use im::OrdMap;
+use im::{OrdMap, OrdSet};
 
 use crate::state_machine::record::{Position, Record};
 
@@ -14,6 +14,8 @@ pub(crate) struct Bases {
     dependents: OrdMap<Position, u64>,
     retained: OrdMap<Position, Record>,
     retained_bytes: u64,
+    /// While a snapshot is loaded, the records that it has flagged as the bases of later ones.
+    pub announced: OrdSet<Position>,
 }
 
 impl Bases {
@@ -35,7 +37,8 @@ impl Bases {
         self.retained.insert(record.at(), record);
     }
 
-    fn release(&mut self, record: &Record) {
+    /// Undoes [`Bases::acquire`].
+    pub fn release(&mut self, record: &Record) {
         let Some(at) = record.base().map(Record::at) else { return };
         let dependents = self.dependents.get_mut(&at).expect("every dependent is counted");
         *dependents -= 1;
@@ -51,6 +54,11 @@ impl Bases {
     /// Returns whether the record at `at` is a base.
     pub fn has_dependents(&self, at: Position) -> bool {
         self.dependents.contains_key(&at)
+    }
+
+    /// Returns whether the record at `at` must stay in memory.
+    pub fn is_needed(&self, at: Position) -> bool {
+        self.has_dependents(at) || self.announced.contains(&at)
     }
 
     /// Returns how many records have the one at `at` as their base.
@@ -89,6 +97,7 @@ impl Bases {
         for record in records.chain(self.retained.values()) {
             let is_kept = |base: &Record| find(base.at()).is_some_and(|kept| kept.is_same(base));
             assert!(record.base().is_none_or(is_kept), "a base is kept while a record depends on it");
+            assert!(record.base().is_none_or(|base| !base.is_on_disk()), "a base is in memory");
             recounted.acquire(record);
         }
         assert!(self.dependents.iter().eq(&recounted.dependents), "every dependent is counted");

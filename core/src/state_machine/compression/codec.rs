@@ -14,7 +14,7 @@ const DICTIONARY_MAGIC: [u8; 4] = 0xEC30_A437_u32.to_le_bytes();
 
 /// A compression context, which is allocated on first use. Reusing it does not affect the output.
 #[derive(Default)]
-pub(super) struct Encoder(Option<CCtx<'static>>);
+pub(crate) struct Encoder(Option<CCtx<'static>>);
 
 impl Encoder {
     /// Compresses `value` against `base`, which may be empty. Returns `None` unless that saves an eighth.

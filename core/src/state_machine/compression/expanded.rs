@@ -18,6 +18,12 @@ impl AsRef<[u8]> for Owner {
 }
 
 impl Expanded {
+    /// Returns the value, if a reader still holds it.
+    pub fn get(&self) -> Option<Bytes> {
+        let held = self.0.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        held.map(|value| Bytes::from_owner(Owner(value)))
+    }
+
     /// Returns the value that another reader still holds, or else the result of `decompress`.
     pub fn get_or(&self, decompress: impl FnOnce() -> Vec<u8>) -> Bytes {
         let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -75,7 +75,7 @@ fn puts_that_keep_large_values_are_applied_in_slices() {
 #[test]
 fn a_response_with_many_bytes_of_values_is_left_to_the_driver() {
     let view = with_large_values().view();
-    let is_long = |command: Command<'_>| long_read(&command, &view, 500, false).is_some();
+    let is_long = |command: Command<'_>| long_read(&command, &view, 500, 500, false).is_some();
     let alone = |delete| pb::InternalRaftRequest { delete_range: Some(delete), ..Default::default() }.into();
     assert!(is_long(alone(delete("k", "l"))));
     assert!(!is_long(alone(delete("k", "k3"))));
@@ -95,7 +95,7 @@ fn a_response_with_many_copies_of_a_value_that_its_transaction_puts_is_left_to_t
     let is_long = |read: pb::RangeRequest, count: usize| {
         let mut operations = vec![Op::RequestPut(put("k", &"v".repeat(100 << 10)))];
         operations.extend(vec![Op::RequestRange(read); count]);
-        long_read(&txn(Vec::new(), operations), &view, 500, false).is_some()
+        long_read(&txn(Vec::new(), operations), &view, 500, 500, false).is_some()
     };
     for read in [range("k", ""), range("k", "l")] {
         assert_eq!([2, 100].map(|count| is_long(read.clone(), count)), [false, true]);
@@ -111,7 +111,7 @@ fn a_response_with_many_short_values_is_left_to_the_driver() {
     let get = pb::RequestOp { request: Some(Op::RequestRange(range("k", ""))) };
     let nested = Op::RequestTxn(pb::TxnRequest { success: vec![get; 64], ..Default::default() });
     let view = machine.machine.view();
-    let is_long = |count| long_read(&txn(Vec::new(), vec![nested.clone(); count]), &view, 500, false).is_some();
+    let is_long = |count| long_read(&txn(Vec::new(), vec![nested.clone(); count]), &view, 500, 500, false).is_some();
     assert_eq!([2, 64].map(is_long), [false, true]);
 }
 

@@ -82,6 +82,10 @@ impl<'a> Report<'a> {
         Some((id, members.find(|member| member.id == id.0)))
     }
 
+    fn lacks_value(&self) -> bool {
+        self.problem.as_ref().is_some_and(Problem::is_in_value_file)
+    }
+
     /// Formats the report as text, with a label at the start of each line.
     pub fn lines(&self) -> String {
         let mut text = String::new();
@@ -133,7 +137,9 @@ impl<'a> Report<'a> {
                 "contents",
                 format!("{keys} keys, {leases} leases, alarms: {}", listed(view.alarms().iter().map(alarm_name))),
             );
-            line("revisions", format!("{} to {revision} can be restored", self.found.oldest_revision));
+            if !self.lacks_value() {
+                line("revisions", format!("{} to {revision} can be restored", self.found.oldest_revision));
+            }
             line("hash", format!("{hash} (HashKV) at revision {revision}"));
         }
         self.verdict(&mut line);
@@ -162,6 +168,10 @@ impl<'a> Report<'a> {
             (Some((file, revision)), _) => {
                 let file = file.display();
                 line("saved", format!("all data up to revision {revision}; restore it with `detcd restore {file}`"));
+            }
+            (None, Some(_)) if self.lacks_value() => {
+                let how = "without peers, start it with --force-new-cluster, overwrite the key, and compact";
+                line("unsaved", format!("no backup can be made without that value; {how}"));
             }
             (None, Some(revision)) if self.problem.is_some() => {
                 let how = format!("back it up with `detcd verify {dir} --save FILE`");

@@ -1,5 +1,6 @@
 //! Tests the memory limits of large reads (contract, section 1, "Large reads").
 
+use detcd_core::api::ReadRequest;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::state_machine::{Command, StateMachine};
 
@@ -43,7 +44,7 @@ async fn stalled_responses_fail_only_when_their_memory_is_needed() {
         tokio::time::sleep(Duration::from_secs(3600)).await;
         opened.map(|(mut reply, _)| reply.take_pieces().expect("a long response"))
     };
-    let read = async |pieces: Result<Pieces, Status>| pieces.expect("admitted").try_collect::<Vec<_>>().await;
+    let read = async |pieces: Result<Pieces, ReadError>| pieces.expect("admitted").try_collect::<Vec<_>>().await;
     let stalled = [open().await, open().await];
     let third = open().await;
     assert!(reads.memory.held_bytes() < BUDGET / 2);
@@ -116,7 +117,7 @@ async fn hundreds_of_waiting_scans_are_answered() {
             Unread { request: ReadRequest::Range(oldest.clone()), view: view.clone(), header: Default::default() };
         reads.answer(&Arc::default(), unread).await.map(|(_, totals)| totals.keys)
     };
-    assert_eq!(futures_util::future::join_all((0..400).map(ask)).await, [Ok(1); 400]);
+    assert_eq!(futures_util::future::join_all((0..400).map(ask)).await, vec![Ok(1); 400]);
 }
 
 #[tokio::test]

@@ -165,6 +165,14 @@ impl NodeObserver {
                 "next-step" = CHECK_DISK,
                 "truncated the damaged end of the WAL; fetching the lost entries from the leader"
             ),
+            Event::ValueDamaged(value) => limited!(
+                5,
+                error,
+                error = %value,
+                "next-step" = CHECK_DISK,
+                "found a damaged value; reads of it fail until a peer has sent it, or it is compacted"
+            ),
+            Event::ValuesRepaired => limited!(1, info, "no value is damaged any more"),
             Event::ShortOfMemory { is_short } => self.on_shortage(*is_short),
             Event::LearnerWithheld { learner, capacity_bytes } => {
                 let name = name_of(step.view, *learner);
@@ -270,6 +278,12 @@ impl NodeObserver {
         self.followers.sample(step);
         self.log_diverged_peer(step);
         self.metrics.memory.log.set(step.node.log_in_memory().1.cast_signed());
+        let on_disk = step.view.values_on_disk();
+        let gauges = &self.metrics.value_files;
+        gauges.files.set(on_disk.files.cast_signed());
+        gauges.file_bytes.set(on_disk.file_bytes.cast_signed());
+        gauges.value_bytes.set(on_disk.value_bytes.cast_signed());
+        gauges.damaged.set(step.node.damaged_values().cast_signed());
         self.metrics.slow_watchers.set(step.node.slow_watcher_count().try_into().unwrap_or(i64::MAX));
         let NodeStatus { phase, leader, term, last, durable, .. } = *step.status;
         let is_stuck = durable < last && durable == std::mem::replace(&mut self.durable, durable);

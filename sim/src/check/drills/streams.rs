@@ -31,7 +31,7 @@ pub(super) fn chunks(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
         (RangeChunks::new(cluster.view(0), request, Default::default(), target_bytes), vec![]);
     while let Some(encoder) = stream.next_encoder() {
         let mut bytes = Vec::new();
-        encoder.map_err(|error| format!("a chunk fails with \"{error}\""))?.write(&mut bytes);
+        encoder.map_err(|error| format!("a chunk fails with \"{}\"", error.status()))?.write(&mut bytes);
         let chunk = pb::RangeStreamResponse::decode(&bytes[..]).map_err(|error| error.to_string())?;
         chunks.push(chunk.range_response.unwrap_or_default());
     }

@@ -8,7 +8,7 @@ use detcd_core::{HaltReason, Node, NodeConfig, RecoveryOutcome};
 
 use super::format::{Format, TAG_BYTES};
 use crate::check::{Excuse, Excuses, Finding, Source};
-use crate::disk::Disk;
+use crate::disk::{Disk, is_value_file};
 use crate::faults::swarm::one_of;
 use crate::key_file::KeyFile;
 use crate::prng::nth;
@@ -64,6 +64,29 @@ pub(super) fn check_files(
             if !super::is_zero(&disk.peek(file, end, TAIL_BYTES)) {
                 return Err(finding!("reports a complete rewrite")
                     .but(Source::Disk, format!("{when}{file} has data after its last record"))
+                    .about_file(file));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Does the same for value files, given the key that was active when each was written.
+pub(super) fn check_value_files(
+    disk: &Disk,
+    key: Option<KeyId>,
+    written_under: &SortedMap<String, Option<KeyId>>,
+) -> Result<(), Finding> {
+    if key.is_none() || written_under.is_empty() {
+        return Ok(());
+    }
+    for (disk, when) in [(disk, ""), (&disk.only_durable(), "after a power loss, ")] {
+        for file in disk.files().filter(|file| is_value_file(file)) {
+            let bytes = disk.peek(file, 0, u64::MAX);
+            let is_older = written_under.get(file).is_some_and(|active| *active != key);
+            if is_older && !super::is_zero(&bytes) || super::has_text(&bytes) {
+                return Err(finding!("reports a complete rewrite")
+                    .but(Source::Disk, format!("{when}{file} is from before the key change"))
                     .about_file(file));
             }
         }

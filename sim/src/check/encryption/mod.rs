@@ -21,7 +21,7 @@ use self::at_rest::LastWrites;
 pub(super) use self::at_rest::has_encrypted_files;
 use self::format::{Format, Message};
 use super::{CheckConfig, Checker, Detail, Excuses, Finding, Interest, Violation};
-use crate::disk::{Disk, MARKS_FILE};
+use crate::disk::{Disk, MARKS_FILE, is_value_file};
 use crate::key_file::KeyFile;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, StepEnd};
@@ -79,6 +79,8 @@ pub struct Encryption {
     /// All data keys and salts so far, of all members.
     seen: SortedSet<Vec<u8>>,
     drills: u32,
+    /// The master key that was active when each value file was written.
+    value_files: PerMachine<SortedMap<String, Option<KeyId>>>,
     /// Whether each member has served without ever encrypting, so that its upgrade must stay reversible.
     is_reversible: PerMachine<Option<bool>>,
     /// The highest cluster version that any member has applied.
@@ -96,6 +98,7 @@ impl Encryption {
             masters: SortedMap::new(),
             seen: SortedSet::new(),
             drills: 0,
+            value_files: PerMachine::new(config.members.count(), |_| SortedMap::new()),
             is_reversible: PerMachine::new(config.members.count(), |_| None),
             version: 0,
             excuses: Excuses::default(),
@@ -113,6 +116,11 @@ impl Encryption {
         let is_old = || is_zero(&rest) || disk.peek(file, offset, rest.len() as u64) == rest;
         if file.starts_with(MARKS_FILE) || is_recovering && is_old() {
             return Ok(());
+        }
+        if is_value_file(file) {
+            let Incarnation { active, is_strict, .. } = self.members[machine];
+            self.value_files[machine].insert(file.into(), active);
+            return if is_strict && active.is_some() && has_text(&rest) { Err("plaintext".into()) } else { Ok(()) };
         }
         let format = Format::of(file).ok_or("unknown data")?;
         if offset == 0 {
@@ -184,6 +192,7 @@ impl Encryption {
             (EncryptionState::Complete, Some(config)) if is_new => {
                 member.is_strict = status.key == member.active;
                 at_rest::check_files(step.disk, status.key, &member.last_writes, &mut self.excuses)?;
+                at_rest::check_value_files(step.disk, status.key, &self.value_files[machine])?;
                 let has_checkpoint = step.disk.files().any(|file| file.ends_with(".ckpt"));
                 if status.key.is_none() || !has_checkpoint || self.drills == DRILLS_MAX {
                     return Ok(());
@@ -219,6 +228,12 @@ impl Encryption {
         }
         Ok(())
     }
+}
+
+/// Returns whether `bytes` have a run of the characters of the workload's values that is too long for chance. A value
+/// file has no framing and no key, so this is how its plaintext shows.
+fn has_text(bytes: &[u8]) -> bool {
+    bytes.split(|byte| !matches!(byte, b'0'..=b'9' | b'a'..=b'z' | b'.')).any(|run| run.len() >= 18)
 }
 
 /// Unlike `all`, this is vectorized.

@@ -102,6 +102,11 @@ impl RecoveryCheck {
         let Some(config) = &member.config else { return Ok(()) };
         let restored = procedures::back_up_and_restore(before, member.status.term, config, keys, nth(draw, 1));
         compare_restored(before, &restored.map_err(|why| finding!("after a restore of its backup, ").then(why))?)?;
+        // Without its peers, the member cannot apply an entry that needs a damaged value.
+        if disk.rotten_value_files().next().is_some() {
+            self.excuses.count(Excuse::NotForced);
+            return Ok(());
+        }
         let may_refuse = |reason: &HaltReason| match reason {
             HaltReason::Damaged { .. } => member.is_damaged,
             // Its disk may have a removal that nobody has applied yet.

@@ -1,6 +1,7 @@
 //! Restores a backup or forces a new cluster on a simulated disk, as the server does, and starts the member on it.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use detcd_core::backup::{BackupWriter, Revisions, Survivor, restore, write_member};
 use detcd_core::encryption::Encryption;
@@ -10,7 +11,7 @@ use detcd_core::{
 };
 
 use crate::check::Finding;
-use crate::disk::{CrashOdds, Disk, SECTOR_BYTES};
+use crate::disk::{CrashOdds, Disk, SECTOR_BYTES, ValueReaders};
 use crate::key_file::KeyFile;
 use crate::prng::{below, nth};
 
@@ -36,7 +37,7 @@ pub(super) fn back_up_and_restore(
     }
     let name = config.name.clone().unwrap_or_else(|| "restored".into());
     let members = vec![Member { id: config.node_id, name, peer_urls: vec!["http://restored:2380".into()] }];
-    let config = NodeConfig { members, joins: false, ..config.clone() };
+    let config = NodeConfig { members, joins: false, ..on_disk(config, &Disk::default()).0 };
     let read = |offset, len| Some(file.get(usize::try_from(offset).ok()?..)?.get(..len)?.to_vec());
     let state = restore(&read, &config, Revisions::default()).map_err(|error| error.to_string())?;
     let mut disk = Disk::default();
@@ -62,6 +63,7 @@ pub(super) fn force_new_cluster(
     let config = &NodeConfig { holds_version: config.holds_version && keys.active.is_none(), ..config.clone() };
     let mut alone_in_attempt = None;
     for (attempt, mut actions_left) in [(1, below(draw, INTERRUPTED_WITHIN)), (2, u64::MAX)] {
+        let config = &on_disk(config, &disk).0;
         let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
         let survivor = match Survivor::find(config, &keys.keyring(), &disk.listing(), &read) {
             Ok(survivor) => survivor,
@@ -91,6 +93,13 @@ pub(super) fn force_new_cluster(
     sole(if was_alone { caught_up } else { recovered }).map(Some)
 }
 
+/// Returns `config` with access to the value files on `disk`, and those readers.
+fn on_disk(config: &NodeConfig, disk: &Disk) -> (NodeConfig, Arc<ValueReaders>) {
+    let values = Arc::new(ValueReaders::default());
+    values.follow(disk);
+    (NodeConfig { value_disk: Some(values.clone()), ..config.clone() }, values)
+}
+
 fn sole(view: StoreView) -> Result<StoreView, Finding> {
     if view.members().count() == 1 { Ok(view) } else { Err("it starts with other members".into()) }
 }
@@ -102,7 +111,7 @@ fn after_power_loss(why: Finding) -> Finding {
 /// Runs a member without peers until it has applied a new entry. Returns the store that it recovered, and that one.
 fn start_alone(config: NodeConfig, encryption: Encryption, disk: &mut Disk) -> Result<(StoreView, StoreView), Finding> {
     let (mut now, mut out, mut effects) = (Instant::default(), Outputs::default(), VecDeque::new());
-    let config = NodeConfig { background_threads: 0, ..config };
+    let (config, values) = on_disk(&NodeConfig { background_threads: 0, ..config }, disk);
     let mut node = Node::open_encrypted(config, Some(encryption), disk.listing(), now, &mut out);
     let mut recovered = None;
     for _ in 0..STEPS_MAX {
@@ -118,7 +127,10 @@ fn start_alone(config: NodeConfig, encryption: Encryption, disk: &mut Disk) -> R
             }
         }
         let input = match effects.pop_front() {
-            Some(Effect::Disk { op, action }) => Input::DiskDone { op, result: disk.perform(action) },
+            Some(Effect::Disk { op, action }) => {
+                values.issued(&action, disk);
+                Input::DiskDone { op, result: disk.perform(action) }
+            }
             Some(Effect::Halt(why)) => return Err(finding!("it halts: {why}").about_halt(&why)),
             Some(_) => continue,
             None => {

@@ -47,6 +47,8 @@ pub(super) struct Call {
     sweeps: Option<Revision>,
     is_hash: bool,
     is_transfer: bool,
+    /// Whether it is a put that returns the previous value.
+    returns_previous: bool,
     /// The readiness from which it may be served.
     needs: Readiness,
 }
@@ -99,6 +101,7 @@ impl Call {
             sweeps: if let Request::Compact(it) = request { it.physical.then_some(it.revision) } else { None },
             is_hash: matches!(request, Request::HashKv(_)),
             is_transfer: matches!(request, Request::MoveLeader(_)),
+            returns_previous: matches!(request, Request::Put(put) if put.prev_kv),
             needs,
         }
     }
@@ -134,6 +137,8 @@ pub(super) fn check_binding(member: &MemberModel, end: &StepEnd<'_>) -> Result<(
 /// The pending calls of a member, and the events that can explain their timeouts.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
+    /// Whether a fault has affected one of the member's value files.
+    pub had_value_fault: bool,
     pending: SortedMap<CallId, Call>,
     deadlines: SortedSet<(Instant, CallId)>,
     /// The pending calls of [`Path::Local`].
@@ -260,6 +265,10 @@ impl Calls {
         let is_draining = |(stop_at, _)| step.now >= stop_at + 2 * step.config.election_timeout;
         if error == Status::Stopped && !is_new && !step.stop.is_some_and(is_draining) {
             return fails("instead of letting it finish");
+        }
+        if error == Status::Timeout && call.returns_previous && self.had_value_fault {
+            excuses.count(Excuse::PreviousValueUnreadable);
+            return Ok(());
         }
         if is_timeout(error) && step.now < call.deadline {
             return fails("before its deadline");

@@ -347,6 +347,7 @@ impl ModelChecker for RequestsCheck {
                 }
             }
             Observation::Io { machine, event: IoEvent::StepEnded(end) } => {
+                self.members[machine].calls.had_value_fault = end.disk.had_value_fault();
                 return calls::check_binding(&cluster[machine], end).map_err(|it| it.by(machine).safety(NAME, seen.at));
             }
             Observation::Crashed { machine } => {

@@ -2,7 +2,7 @@
 //!
 //! One is due when the cluster version has risen, or when the log since the last one is long enough and has grown by
 //! the configured share of the state, which is staggered by member ID. A full disk justifies earlier ones, and a change
-//! of the encryption key one.
+//! of the encryption key one. So do the space that it frees and damage, in a store with value files.
 
 use detcd_core::encryption::{EncryptionState, EncryptionStatus, Keyring};
 use detcd_core::snapshot::{CheckpointLoader, SnapshotLoader, parse_checkpoint_name};
@@ -13,15 +13,12 @@ use super::files::is_checkpoint;
 use super::state_bytes;
 use crate::check::encryption::has_encrypted_files;
 use crate::check::{Finding, Source};
-use crate::disk::Disk;
+use crate::disk::{Disk, is_value_file};
 use crate::observe::StepEnd;
 use crate::sorted::SortedMap;
 
 /// The size that an entry counts for in addition to its data.
 const ENTRY_FLAT_BYTES: u64 = 64;
-
-/// A log of this many times `log_bytes_max` gets a checkpoint, however large the state is.
-const LOG_FACTOR_MAX: u64 = 32;
 
 /// The number of checkpointed states that are remembered.
 const STATES_MAX: usize = 256;
@@ -41,13 +38,17 @@ impl State {
 }
 
 /// The newest states that any member has checkpointed or sent, and from which a member may therefore restart.
-/// `None` stands for one that a member had compressed, so that its size differs between members.
+/// `None` stands for one that a member had compressed or moved to value files, so its size differs between members.
 #[derive(Debug, Default)]
 pub(super) struct States(SortedMap<LogIndex, Option<State>>);
 
 impl States {
     /// Returns the state at `index` from which a member has restarted, if it is known.
     fn recovered(&self, (config, keyring): (&NodeConfig, &Keyring), index: LogIndex, disk: &Disk) -> Option<State> {
+        // Recovery may have moved values to disk, and the size of the state depends on how many.
+        if disk.files().any(is_value_file) {
+            return None;
+        }
         self.0.get(&index)?.or_else(|| {
             let file = disk.files().find(|file| parse_checkpoint_name(file).is_some_and(|(_, at)| at == index))?;
             let mut loader = CheckpointLoader::new(SnapshotLoader::for_member(config), keyring);
@@ -58,7 +59,9 @@ impl States {
 
     pub(super) fn remember(&mut self, view: &StoreView) {
         let state = self.0.entry(view.applied()).or_insert(Some(State::of(view)));
-        state.take_if(|_| view.stored_bytes() != view.logical_bytes().0.unsigned_abs());
+        if view.has_value_files() || view.stored_bytes() != view.logical_bytes().0.unsigned_abs() {
+            *state = None;
+        }
         if self.0.len() > STATES_MAX {
             self.0.pop_first();
         }
@@ -174,8 +177,7 @@ impl Checkpoints {
         let entries = view.applied().0.saturating_sub(state.index.0);
         let bytes = self.log_bytes - log_bytes;
         let is_long = entries >= config.checkpoint_entries.max(1) || bytes >= config.log_bytes_max;
-        let share_bytes = state.bytes / 100 * config.checkpoint_growth_percent;
-        let due_bytes = share_bytes.min(config.log_bytes_max.saturating_mul(LOG_FACTOR_MAX));
+        let due_bytes = state.bytes / 100 * config.checkpoint_growth_percent;
         let has_grown = || {
             let earlier = view.members().filter(|member| member.id < config.node_id.0).count() as u64;
             let delay_percent = config.checkpoint_stagger_percent * earlier / view.members().count().max(1) as u64;

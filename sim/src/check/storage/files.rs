@@ -23,6 +23,10 @@ const RESERVE_FILE: &str = "member/snap/reserve.tmp";
 /// The space that a member may reserve for a checkpoint's header, and for each lease.
 const HEADER_BYTES: u64 = 16 << 10;
 const LEASE_BYTES: u64 = 64;
+/// The same for each value file that a checkpoint names.
+const VALUE_FILE_ENTRY_BYTES: u64 = 128;
+/// A store with value files also reserves this many of them.
+const RESERVED_VALUE_FILES: u64 = 2;
 
 /// The writer measures a record by an upper bound, which may leave space for a small second record.
 const RECORD_SLACK_BYTES: usize = 1 << 10;
@@ -51,12 +55,14 @@ fn sequence(segment: &str) -> Option<&str> {
 
 /// Returns the size that the reserve must have.
 fn needed_bytes_min(config: &NodeConfig, view: &StoreView) -> u64 {
-    state_bytes(view) + config.wal_segment_bytes
+    let value_files = if view.has_value_files() { RESERVED_VALUE_FILES } else { 0 };
+    state_bytes(view) + config.wal_segment_bytes + value_files * config.value_file_bytes
 }
 
 /// Returns whether a reserve is more than twice as large as a checkpoint of `view` and a segment can be.
 fn is_oversized(reserve_bytes: u64, config: &NodeConfig, view: &StoreView) -> bool {
-    let bytes = needed_bytes_min(config, view) + HEADER_BYTES + view.auth().stored_bytes();
+    let table_bytes = view.values_on_disk().files * VALUE_FILE_ENTRY_BYTES;
+    let bytes = needed_bytes_min(config, view) + HEADER_BYTES + table_bytes + view.auth().stored_bytes();
     reserve_bytes / 2 > bytes && reserve_bytes / 2 > bytes + view.leases_after(None).count() as u64 * LEASE_BYTES
 }
 

@@ -5,7 +5,7 @@
 //!   quarter of its store.
 //! * Half of `log_bytes_max` stays in the first case, and `catchup_entries` in the second.
 //! * Within the larger limits, a leader keeps the entries after a snapshot until its recipient has caught up.
-//! * A leader does not give up a transfer before its timeout.
+//! * A leader does not give up a transfer before its timeout, unless it cannot read a value.
 //! * Near its memory limit, it may give up a transfer during which it has swept more than 1 % of that limit, and a log
 //!   that exceeds `log_bytes_max` by as much. That is from 89 %, or from 87 % if its use has grown by more than 1 %
 //!   since the transfer began.
@@ -66,6 +66,10 @@ pub(super) struct Memory {
     newest_used_bytes: u64,
     /// Whether the member has given up something for lack of memory. The checker takes and counts that.
     pub(super) has_given_up: bool,
+    /// Whether the input of the current step is a read from a value file that a fault has affected.
+    pub(super) may_meet_damage: bool,
+    /// Whether the member has given up a transfer in such a step. The checker takes and counts that.
+    pub(super) has_met_damage: bool,
 }
 
 /// Returns whether a log has reached `factor` times one of its limits.
@@ -158,6 +162,8 @@ impl Memory {
                     let kept_bytes = step.view.swept_bytes().saturating_sub(transfer.swept_bytes);
                     if is_early && self.may_give_up(kept_bytes, transfer.used_bytes) {
                         self.has_given_up = true;
+                    } else if is_early && self.may_meet_damage {
+                        self.has_met_damage = true;
                     } else if is_early {
                         return Err(finding!("gives up a snapshot transfer before its timeout").about(Topic::Snapshots));
                     }

@@ -2,7 +2,8 @@
 //!
 //! The rules are those of ARCHITECTURE.md, "Storage", and of the fields of [`NodeConfig`]. `files` has those for WAL
 //! writes, obsolete files and the disk reserve, `checkpoints` says when a checkpoint is due, and `memory` bounds the
-//! in-memory log from both sides. `compression` bounds the values that wait to be compressed.
+//! in-memory log from both sides. `compression` bounds the values that wait to be compressed, and `value_files` has
+//! the rules for the values on disk.
 //!
 //! No rule has a deadline in simulated time, so pauses, clock faults and slow disks need no excuse. What must happen is
 //! checked when the member is *at rest*: it has no disk operation or job in flight, is not receiving a snapshot, and
@@ -17,6 +18,7 @@ mod files;
 mod memory;
 #[cfg(test)]
 mod tests;
+mod value_files;
 
 use detcd_core::activity::Event;
 use detcd_core::encryption::Keyring;
@@ -28,11 +30,12 @@ use self::checkpoints::{Checkpoints, Replayed, States};
 use self::compression::Compression;
 use self::files::Files;
 use self::memory::Memory;
+use self::value_files::ValueFiles;
 use super::{CheckConfig, Checker, Detail, Excuse, Excuses, Finding, Interest, Source, Violation};
 use crate::disk::{Disk, WalRecord, written_records};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, StepEnd};
-use crate::sorted::SortedMap;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The checker's name.
 pub const NAME: &str = "storage";
@@ -63,9 +66,9 @@ impl EntrySizes {
     }
 }
 
-/// Returns the size of a store with its history, as its member stores it.
+/// Returns the size of a store with its history, as its member writes it into a checkpoint.
 fn state_bytes(view: &StoreView) -> u64 {
-    view.stored_bytes()
+    view.resident_bytes()
 }
 
 /// One incarnation of a member.
@@ -93,6 +96,9 @@ struct Running {
     replayed: Option<Replayed>,
     checkpoints: Checkpoints,
     compression: Compression,
+    value_files: ValueFiles,
+    /// The outstanding reads from value files that a fault has affected.
+    faulty_reads: SortedSet<u64>,
     memory: Memory,
     /// The number of heartbeat intervals in which the member took a step, and the start of the next one.
     ticks: u64,
@@ -117,6 +123,8 @@ impl Running {
             replayed: None,
             checkpoints: Checkpoints::default(),
             compression: Compression::default(),
+            value_files: ValueFiles::default(),
+            faulty_reads: SortedSet::new(),
             memory: Memory::default(),
             ticks: 0,
             next_tick: None,
@@ -165,6 +173,7 @@ impl Running {
         }
         self.files.check_reserve_changes(&self.config, step.view, self.full_until.is_some())?;
         self.compression.step_ended(&self.config, step)?;
+        self.value_files.step_ended(step)?;
         self.memory.step_ended(&self.config, step)
     }
 
@@ -191,7 +200,10 @@ impl Running {
             }
             Note::Mark(text) if text == Mark::CheckpointBegun.text() => {
                 states.remember(step.view);
-                self.checkpoints.begun(&self.config, step.view, self.full_until.is_some())?;
+                let is_excused = self.value_files.begins_after_damage(step)
+                    || self.full_until.is_some()
+                    || value_files::frees_enough(&self.config, step);
+                self.checkpoints.begun(&self.config, step.view, is_excused)?;
             }
             Note::Mark(text) if text == Mark::CheckpointDurable.text() => self.checkpoints.durable(step.disk)?,
             Note::Mark(text) if text == Mark::RemovedMemberStays.text() => self.is_removed = true,
@@ -215,7 +227,11 @@ impl Running {
         self.files.check_reserve(&self.config, step)?;
         self.checkpoints.check_none_is_due(&self.config, step.view)?;
         // A member in repair keeps its corrupt files.
-        if status.phase == Phase::Serving { self.files.check_none_is_obsolete(step.disk) } else { Ok(()) }
+        if status.phase != Phase::Serving {
+            return Ok(());
+        }
+        self.value_files.check_at_rest(step, self.ticks)?;
+        self.files.check_none_is_obsolete(step.disk)
     }
 }
 
@@ -255,6 +271,9 @@ impl Storage {
         }
         let Some(running) = &mut member.running else { return Ok(()) };
         running.is_checked = false;
+        if matches!(action, DiskAction::Read { file, .. } if disk.was_unreadable(file)) {
+            running.faulty_reads.insert(op);
+        }
         running.files.issued(&running.config, op, action, disk)
     }
 
@@ -279,6 +298,8 @@ impl Storage {
         }
         running.step_ended(step, &self.sizes, &mut self.states)?;
         self.excuses.count_if(std::mem::take(&mut running.memory.has_given_up), Excuse::TransferNearAlarm);
+        running.memory.may_meet_damage = false;
+        self.excuses.count_if(std::mem::take(&mut running.memory.has_met_damage), Excuse::TransferOfDamagedValue);
         // Such a step may compress values, and leaves the consequences to the end of its batch.
         let is_batching = is_called && running.config.batches_calls && step.wakeup <= step.now;
         if member.in_flight == 0 && !is_batching {
@@ -305,6 +326,7 @@ impl Storage {
                 member.was_refused |= is_refused;
                 if let Some(running) = running {
                     running.files.done(op.0);
+                    running.memory.may_meet_damage = running.faulty_reads.remove(&op.0);
                     if is_refused {
                         running.note_full_disk();
                     }

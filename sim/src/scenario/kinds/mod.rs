@@ -59,6 +59,8 @@ pub enum Victim {
     Calls,
     /// A user's program itself.
     Program,
+    /// Its value files.
+    Values,
 }
 
 /// What `place` means for a kind.

@@ -188,4 +188,9 @@ kinds! {
     KillAtWrite = "kill-at-write": Disk, Member, Healable, Ordinal(1..=1_000_000), &[], Everywhere, STOPPED;
     /// Like `kill-at-write`, but it counts the fsyncs of files and directories.
     KillAtFsync = "kill-at-fsync": Disk, Member, Healable, Ordinal(1..=1_000_000), &[], Everywhere, STOPPED;
+    /// A bit flips in a value file of the running member, in a value of which a quorum has an intact copy. The member
+    /// needs `knobs.value_budget_bytes`.
+    RotValue = "rot-value": Values, Member, Instant, Unscaled, &[], Core, CORRUPTED;
+    /// `strength` permille of the member's reads from its value files fail with an I/O error.
+    ReadError = "read-error": Values, Member, Healable, Permille(1..=1_000), &[], Core, "a read fails";
 }

@@ -4,6 +4,7 @@ use std::panic::catch_unwind;
 
 use detcd_core::{Job, Outputs};
 
+use super::host::without_reads;
 use crate::machine::MachineId;
 use crate::observe::{IoEvent, Task};
 use crate::prng::{Domain, below, nth, permille};
@@ -37,7 +38,8 @@ impl World<'_> {
             return;
         }
         self.run.begin(tag::JOB, Some(machine));
-        match (job.completion(), catch_unwind(|| job.run())) {
+        let completion = job.completion();
+        match (completion, without_reads(self.cluster[machine].values.as_deref(), || catch_unwind(|| job.run()))) {
             (_, Err(payload)) => self.run.report_panic(machine, Task::Job, &*payload),
             (None, Ok(())) => self.run.record.say(|| "a background job prepares records for loading".into()),
             (Some(input), Ok(())) => {

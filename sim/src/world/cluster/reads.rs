@@ -13,6 +13,7 @@ use detcd_core::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamRe
 use detcd_core::types::CallId;
 use prost::Message;
 
+use super::host::without_reads;
 use crate::describe;
 use crate::machine::MachineId;
 use crate::mark::Mark;
@@ -43,7 +44,9 @@ impl World<'_> {
         self.run.begin(tag::READ, Some(machine));
         self.run.record.number(call.0);
         let draw = self.run.prng.draw(Domain::Read, &[machine.word(), self.run.now(), call.0, 1]);
-        let (result, chunks) = match catch_unwind(AssertUnwindSafe(|| execute(read, draw))) {
+        let execute = || catch_unwind(AssertUnwindSafe(|| execute(read, draw)));
+        let (executed, unreadable) = self.read_as_driver(machine, nth(draw, 4), execute);
+        let (result, chunks) = match executed {
             Ok(done) => done,
             Err(payload) => {
                 self.run.record.say(|| format!("call {call} reads {}", describe::terse(&read.request)));
@@ -58,6 +61,7 @@ impl World<'_> {
         let (request, view, header) = (&read.request, &read.view, read.header);
         self.run.report(KernelEvent::Read(&ExecutedRead { machine, request, view, header, result: &result }));
         self.reply(machine, call, Answer::Result(Box::new(result)));
+        unreadable.into_iter().for_each(|input| self.step(machine, input));
     }
 
     /// Computes a hash that is due, and delivers the result to the member.
@@ -67,7 +71,8 @@ impl World<'_> {
         }
         self.run.begin(tag::HASH, Some(machine));
         self.run.record.number(work.id.0);
-        match catch_unwind(AssertUnwindSafe(|| work.execute())) {
+        let execute = || catch_unwind(AssertUnwindSafe(|| work.execute()));
+        match without_reads(self.cluster[machine].values.as_deref(), execute) {
             Ok(hashed) => self.step(machine, hashed),
             Err(payload) => self.run.report_panic(machine, Task::Hash, &*payload),
         }
@@ -106,10 +111,10 @@ fn execute(read: &PendingRead, draw: u64) -> (Result<Response, Status>, usize) {
     match (&read.request, Method::draw(&read.request, draw)) {
         (ReadRequest::Range(range), Method::InChunks(chunk_bytes)) => in_chunks(read, range, chunk_bytes, piece_bytes),
         (request, Method::Planned(effort)) => {
-            let response = plan(read, effort).map(|encoder| match request {
-                ReadRequest::Range(_) => Response::Range(receive(encoder, piece_bytes)),
-                ReadRequest::Txn(_) => Response::Txn(receive(encoder, piece_bytes)),
-                _ => Response::DeleteRange(receive(encoder, piece_bytes)),
+            let response = plan(read, effort).and_then(|encoder| match request {
+                ReadRequest::Range(_) => receive(encoder, piece_bytes).map(Response::Range),
+                ReadRequest::Txn(_) => receive(encoder, piece_bytes).map(Response::Txn),
+                _ => receive(encoder, piece_bytes).map(Response::DeleteRange),
             });
             (response, 1)
         }
@@ -133,19 +138,19 @@ fn plan(read: &PendingRead, slice: Effort) -> Result<Encoder, Status> {
 }
 
 /// Encodes a message, in pieces if it is longer than `piece_bytes`, and decodes it as a client would.
-fn receive<M: Message + Default>(mut encoder: Encoder, piece_bytes: usize) -> M {
+fn receive<M: Message + Default>(mut encoder: Encoder, piece_bytes: usize) -> Result<M, Status> {
     let (length, piece_bytes_max) = (encoder.remaining_bytes(), piece_bytes.max(encoder.indivisible_bytes()));
     let mut message = Vec::with_capacity(length);
-    if length <= piece_bytes {
+    if length <= piece_bytes && !encoder.reads_disk() {
         encoder.write(&mut message);
     }
     while message.len() < length {
-        let piece = encoder.next_piece(piece_bytes);
+        let piece = encoder.try_next_parts(piece_bytes).map_err(|error| error.status())?.concat();
         assert!((1..=piece_bytes_max).contains(&piece.len()), "a piece of a response is empty or too long");
         message.extend(piece);
     }
     assert_eq!(message.len(), length, "a response is longer than announced");
-    M::decode(Bytes::from(message)).expect("a response is malformed")
+    Ok(M::decode(Bytes::from(message)).expect("a response is malformed"))
 }
 
 /// Joins the chunks of a range as its client does. Only the last has a header, a count and `more`.
@@ -159,10 +164,10 @@ fn in_chunks(
     let mut whole = RangeResponse::default();
     let mut count = 0;
     while let Some(chunk) = chunks.next_encoder() {
-        match chunk {
+        match chunk.map_err(|error| error.status()).and_then(|encoder| receive(encoder, piece_bytes)) {
             Err(status) => return (Err(status), count),
-            Ok(encoder) => {
-                let chunk = receive::<RangeStreamResponse>(encoder, piece_bytes).range_response.unwrap_or_default();
+            Ok(RangeStreamResponse { range_response, .. }) => {
+                let chunk = range_response.unwrap_or_default();
                 whole.kvs.extend(chunk.kvs);
                 whole = RangeResponse { kvs: whole.kvs, ..chunk };
             }

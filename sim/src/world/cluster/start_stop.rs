@@ -36,6 +36,7 @@ impl World<'_> {
             return;
         }
         let open = self.choose_release(machine, boot);
+        let value_disk = self.open_value_files(machine);
         let host = &mut self.cluster[machine];
         host.process.boot += 1;
         let draw = self.run.prng.draw(Domain::Node, &[machine.word(), u64::from(host.process.boot), 1]);
@@ -44,6 +45,7 @@ impl World<'_> {
         host.clock = Clock::new(self.run.now(), below(draw, 1_000_000 * MS), rate_ppm);
         let mut config = self.run.plan.nodes[machine].clone();
         config.seed = nth(config.seed, u64::from(host.process.boot));
+        config.value_disk = value_disk;
         config.notes_entries |= self.run.plan.archive.is_some();
         let (listing, now) = (host.drive.disk.listing(), host.clock.local(self.run.now()));
         self.run.begin(tag::START, Some(machine));

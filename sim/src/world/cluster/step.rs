@@ -12,6 +12,7 @@ use detcd_core::{
 };
 use prost::Message as _;
 
+use super::host::without_reads;
 use crate::describe;
 use crate::disk::{Durable, WalReader};
 use crate::facts::Io;
@@ -111,7 +112,8 @@ impl World<'_> {
                 view: &node.view(),
             }));
         }
-        match catch_unwind(AssertUnwindSafe(|| node.step(local, input, &mut out))) {
+        let step = AssertUnwindSafe(|| node.step(local, input, &mut out));
+        match without_reads(host.values.as_deref(), || catch_unwind(step)) {
             Ok(()) => self.stepped(machine, &mut out),
             Err(payload) => self.run.report_panic(machine, Task::Step, &*payload),
         }
@@ -343,6 +345,7 @@ impl World<'_> {
         if self.cluster[machine].faults.trigger.is_some() {
             self.fire_crash_trigger(machine, &action);
         }
+        let read_error = self.issue_on_value_file(machine, &action);
         let host = &mut self.cluster[machine];
         if host.drive.kills_at(&action) {
             self.run.after(0, Event::KilledAtDisk { machine, boot: host.process.boot });
@@ -352,7 +355,8 @@ impl World<'_> {
         let (done, takes_ns) = host.drive.issue(machine, action, self.run.now(), &self.run.plan.disk, self.run.prng);
         self.run.report_delay(if is_fsync { Delay::Fsync } else { Delay::Write }, takes_ns);
         let boot = host.process.boot;
-        let event = Event::DiskDone { machine, boot, op, reply: done.reply, durable: done.durable };
+        let reply = read_error.map_or(done.reply, Err);
+        let event = Event::DiskDone { machine, boot, op, reply, durable: done.durable };
         self.run.after(takes_ns, event);
     }
 

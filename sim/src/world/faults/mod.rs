@@ -8,3 +8,4 @@ mod disk_damage;
 mod key_change;
 mod low_memory;
 pub(super) mod nemesis;
+mod value_files;

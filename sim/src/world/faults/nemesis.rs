@@ -191,8 +191,9 @@ impl World<'_> {
                 self.client_side().break_streams_at(machine);
             }
             (Victim::Keys, _) => self.change_key(machine, strike.variant, fault.draw),
-            // `update_impairments` and `measure_memory` read these from the schedule.
-            (Victim::Messages | Victim::Memory, _) => {}
+            (Victim::Values, FaultKind::RotValue) => return self.rot_value(strike),
+            // `update_impairments`, `measure_memory` and the reads of value files take these from the schedule.
+            (Victim::Messages | Victim::Memory | Victim::Values, _) => {}
             (_, kind) => unreachable!("the core level does not support {}", kind.name()),
         }
         Ok(())

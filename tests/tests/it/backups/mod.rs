@@ -14,6 +14,7 @@ mod standby;
 mod stopped_etcd;
 mod terms;
 mod users;
+mod value_files;
 mod verify;
 
 use std::path::{Path, PathBuf};

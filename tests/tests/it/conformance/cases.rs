@@ -73,6 +73,8 @@ pub fn of(kind: FaultKind) -> Vec<Case> {
         ClientCut => vec![case(&["client-cut m3"], "wwt")],
         LowMemory => vec![case(&["low-memory m3"], "rrr")],
         MemoryLimit => vec![case(&["memory-limit m3 by 300%"], "rrr")],
+        RotValue => vec![Case { knobs: VALUE_FILES, ..case(&["sleep 2s", "rot-value m3"], "www") }],
+        ReadError => vec![Case { knobs: VALUE_FILES, ..case(&["sleep 2s", "read-error m3 by 100% for 1s"], "www") }],
         KeyChange => vec![case(&["key-change m3"], "www")],
         ConnectionReset => vec![case(&["connection-reset m3 by 100% for 1s"], "www")],
         ConnectionStall => vec![case(&["connection-stall m3 by 100% for 1s"], "www")],
@@ -88,3 +90,6 @@ pub fn of(kind: FaultKind) -> Vec<Case> {
         | FastForward | LeaseExpiry | ProgramPause | ProgramCrash => Vec::new(),
     }
 }
+
+/// The knobs with which every value goes into a value file.
+const VALUE_FILES: &str = ", value_budget_bytes = 0, value_file_value_bytes_min = 1, value_file_bytes = 1";

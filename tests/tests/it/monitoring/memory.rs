@@ -48,7 +48,7 @@ fn a_follower_without_memory_for_two_stores_loads_its_snapshot_from_disk() {
     if detcd_tests::etcd::lacks_linux("a snapshot under a memory limit") {
         return;
     }
-    let mut cluster = start(3, "--memory-limit-bytes=200000000 --compress-values=false");
+    let mut cluster = start(3, "--memory-limit-bytes=200000000 --compress-values=false --value-memory-bytes=-1");
     put_megabytes(&cluster, 45);
     let revision = |cluster: &Cluster, member| metric(cluster, member, "etcd_debugging_mvcc_current_revision", &[]);
     wait_for("the follower's store", || revision(&cluster, 2) == revision(&cluster, 0));
@@ -67,7 +67,7 @@ fn a_learner_that_is_too_small_stops_no_write_and_resumes_when_its_advice_is_fol
     if detcd_tests::etcd::lacks_linux("a learner under a memory limit") {
         return;
     }
-    let mut cluster = start(1, "--compress-values=false");
+    let mut cluster = start(1, "--compress-values=false --value-memory-bytes=-1");
     put_megabytes(&cluster, 70);
     let learner = cluster.prepare_joining(&[0]);
     set_limit(&mut cluster, learner, 64_000_000);
@@ -109,7 +109,7 @@ fn fill_and_delete(key_bytes: usize, value_bytes: usize) {
     if detcd_tests::etcd::lacks_linux("the memory alarm") {
         return;
     }
-    let cluster = start(1, "--memory-limit-bytes=50000000 --compress-values=false");
+    let cluster = start(1, "--memory-limit-bytes=50000000 --compress-values=false --value-memory-bytes=-1");
     let put = |key: String| block_on(async { client(&cluster, 0).await.put(key, vec![7; value_bytes], None).await });
     let key = |n| format!("k{n}{}", "x".repeat(key_bytes));
     let (written, refusal) = (0..2_000).find_map(|n| Some((n, put(key(n)).err()?))).expect("the alarm");

@@ -40,6 +40,8 @@ const ELSEWHERE: &[Status] = &[
     // Needs a cut link or a bad disk: the drill `stranded_member`.
     Status::Stranded,
     Status::NotForwarded,
+    // Needs a damaged value file: `backups::value_files`.
+    Status::ValueUnreadable,
     // Only a standby returns these: the tests of core's standby, and `backups::standby`.
     Status::Standby,
     Status::NotStandby,

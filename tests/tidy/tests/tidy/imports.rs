@@ -67,8 +67,9 @@ const WORLDLY: [&str; 10] =
     ["tokio", "tonic", "hyper", "axum", "rustix", "libc", "rand", "getrandom", "tracing", "tempfile"];
 
 /// The layers of core's modules, from the bottom up. A module may use only those of lower layers.
-const FLOORS: [&[&str]; 10] = [
+const FLOORS: [&[&str]; 12] = [
     &["digest", "encryption", "fields", "incarnation", "proto", "seed", "time", "types", "voters"],
+    &["value_disk"],
     &["clones", "config", "in_order", "key_range", "log", "mark", "node_status", "scaling", "start"],
     &["contract", "parts", "peer"],
     &["accounts", "input", "state_machine"],
@@ -76,6 +77,7 @@ const FLOORS: [&[&str]; 10] = [
     &["effect"],
     &["disk_queue"],
     &["api", "consensus", "lease_clock", "locks", "snapshot", "standby", "wal", "watch"],
+    &["values"],
     &["backup", "node"],
     &["archive", "released", "testing"],
 ];

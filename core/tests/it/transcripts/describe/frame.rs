@@ -47,6 +47,10 @@ pub fn message(cluster: ClusterId, from: NodeId, to: NodeId, frame: &Bytes) -> M
         Body::Unknown(unknown) => Message { kind, text: format!("directory={:x}", unknown.directory) },
         Body::Hello(hello) => Message { kind, text: hello.signal.map_or(String::new(), signal_text) },
         Body::HashRequest(request) => Message { kind, text: format!("revision={}", request.revision) },
+        Body::ValueFetch(fetch) => Message { kind, text: format!("wanted={}", fetch.wanted.len()) },
+        Body::ValueReply(reply) => {
+            Message { kind, text: format!("found={} compacted={}", reply.found.len(), reply.compacted.len()) }
+        }
         Body::HashReply(reply) => {
             let (revision, compacted, hash) = (reply.revision, reply.compacted, reply.hash);
             Message { kind, text: format!("revision={revision} compacted={compacted} hash={hash:08x}") }

@@ -5,6 +5,9 @@ mod process;
 mod service;
 mod wakeups;
 
+use std::sync::Arc;
+
+use crate::disk::{Reading, ValueReaders};
 use crate::drive::Drive;
 use active_faults::HostFaults;
 use process::Process;
@@ -30,6 +33,8 @@ pub(in crate::world) struct Host {
     pub previous_release: Option<u64>,
     /// The key file, in a run with encryption.
     pub keys: Option<KeyFile>,
+    /// The access to its value files, if its member has a budget for values.
+    pub values: Option<Arc<ValueReaders>>,
 }
 
 impl Host {
@@ -45,6 +50,7 @@ impl Host {
             hits: Hits::default(),
             previous_release: None,
             keys: None,
+            values: None,
         }
     }
 
@@ -75,5 +81,13 @@ impl Host {
         self.wakeups.forget();
         self.service.end();
         self.faults.forget();
+    }
+}
+
+/// Runs a step or a job of a member with these value files, which it must not read.
+pub(in crate::world) fn without_reads<T>(values: Option<&ValueReaders>, work: impl FnOnce() -> T) -> T {
+    match values {
+        Some(values) => values.during(Reading::Step, work).0,
+        None => work(),
     }
 }

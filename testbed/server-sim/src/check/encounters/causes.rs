@@ -50,7 +50,7 @@ impl Reach {
             (Victim::Cpu, Pause) => Reach::Freezes,
             (Victim::Process | Victim::Data(_), _) => Reach::Stops,
             (Victim::Disk, _) if kind.is_fatal_on_disk() => Reach::Stops,
-            (Victim::Cpu | Victim::Disk | Victim::Memory | Victim::Keys, _) => Reach::Slows,
+            (Victim::Cpu | Victim::Disk | Victim::Memory | Victim::Keys | Victim::Values, _) => Reach::Slows,
             (Victim::Messages | Victim::Names | Victim::Certificate, _) => Reach::Slows,
         }
     }

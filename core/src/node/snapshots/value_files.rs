@@ -1,0 +1,86 @@
+//! Decides when a value file may be removed: once neither the store, a checkpoint nor a transfer refers to it.
+//!
+//! A file that only the newest checkpoint names takes its space until the next one. So does a checkpoint that has all
+//! values, as after a snapshot, once those are in value files. A checkpoint is therefore also due if it frees enough.
+//! Damage makes one due as well, so that a restart replays no entry that needs a damaged value.
+
+use std::collections::BTreeSet;
+
+use crate::effect::Outputs;
+use crate::encryption::KeyId;
+use crate::mark::Mark;
+use crate::node::context::NodeContext;
+use crate::node::log::Log;
+use crate::node::snapshots::Snapshots;
+use crate::node::snapshots::reserve::checkpoint_bytes;
+use crate::node::store::Store;
+
+/// A checkpoint is due if it frees this many times its own size.
+const FREED_FACTOR: u64 = 2;
+
+/// The number of ticks after which a value file that found the disk full is tried again.
+const RETRY_TICKS: u64 = 10;
+
+impl Snapshots {
+    /// Removes the value files that are no longer needed, and finds disk space for new ones. Called on every tick.
+    pub(crate) fn tick_value_files(&mut self, ctx: &NodeContext, log: &mut Log, store: &mut Store, out: &mut Outputs) {
+        self.checkpoints.frees_files = false;
+        if log.value_files.files.is_empty() {
+            return;
+        }
+        let files = &store.state.as_view().store.mvcc.history.files;
+        // During a rebuild, the old files may hold the only copy.
+        if !log.consensus.is_repairing() && self.damaged_files.is_empty() {
+            let written = store.values.new_files().chain(&self.receiving.placer.file).map(|file| file.number);
+            let in_use: BTreeSet<u64> =
+                written.chain(self.sending.value_files()).chain(self.receiving.value_files()).collect();
+            let is_needed =
+                |number| files.get(number).is_some() || in_use.contains(&number) || self.checkpoints.names(number);
+            log.value_files.remove_unneeded(is_needed, &mut log.disk);
+        }
+        self.checkpoints.frees_files = !self.checkpoints.is_busy() && self.is_checkpoint_worthwhile(ctx, log, store);
+        if !log.ticks.is_multiple_of(RETRY_TICKS) || self.checkpoints.is_busy() {
+            return;
+        }
+        // Collection needs space before it frees any. It gets the part of the reserve that the checkpoint can spare.
+        let needed_bytes = store.values.collection.denied_bytes().map(|bytes| bytes + checkpoint_bytes(store));
+        if needed_bytes.is_some_and(|bytes| self.reserve.release(bytes, &mut log.disk)) {
+            out.mark(Mark::ReserveSpent);
+        } else if !log.lacks_reserve && !log.writer.lacks_space() {
+            store.values.retry(&mut log.disk);
+            self.receiving.placer.file.iter_mut().for_each(|file| file.retry(&mut log.disk));
+        }
+    }
+
+    fn is_checkpoint_worthwhile(&self, ctx: &NodeContext, log: &Log, store: &Store) -> bool {
+        let files = &store.state.as_view().store.mvcc.history.files;
+        let newest = &self.checkpoints.newest_extent;
+        let unused = newest.value_files.iter().filter(|number| files.get(**number).is_none());
+        let unused = || unused.clone().filter_map(|number| log.value_files.files.get(number));
+        let unused_bytes: u64 = unused().map(|listed| listed.size_bytes).sum();
+        let next_bytes = checkpoint_bytes(store);
+        let freed_bytes = unused_bytes + newest.size_bytes.saturating_sub(next_bytes);
+        let is_cramped = log.lacks_reserve
+            || log.writer.lacks_space()
+            || store.values.new_files().any(|it| it.denied_bytes().is_some());
+        let key = log.writer.active_key();
+        let ends_key_change =
+            unused().any(|listed| listed.key != Some(key)) && files.iter().all(|used| used.file.master_key() == key);
+        let collection = &store.values.collection;
+        let is_replaced = |number: &u64| newest.value_files.contains(number) && files.get(*number).is_none();
+        let avoids_damage =
+            self.checkpoints.newest_index() < collection.damage_found_at || collection.damaged.iter().any(is_replaced);
+        freed_bytes >= (FREED_FACTOR * next_bytes).max(ctx.config.value_file_bytes)
+            || is_cramped && unused_bytes > 0
+            || ends_key_change
+            || avoids_damage
+    }
+
+    /// Returns whether all value files have this master key, also those that are being written.
+    pub(crate) fn all_value_files_match(&self, log: &Log, store: &Store, key: Option<KeyId>) -> bool {
+        let mut written = store.values.new_files().map(|file| file.key).chain(store.values.collection.key());
+        log.value_files.files.values().all(|listed| listed.key == Some(key))
+            && written.all(|used| used == key)
+            && self.receiving.placer.file.iter().all(|file| file.key == key)
+    }
+}

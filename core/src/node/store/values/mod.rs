@@ -1,0 +1,150 @@
+//! The value files of a member's store: moves values there, fetches them for entries, and keeps the files compact and
+//! intact. `crate::values` writes the files.
+
+mod collection;
+mod prefetch;
+mod repair;
+
+use self::collection::Collection;
+use self::prefetch::Prefetch;
+use self::repair::Repair;
+pub(crate) use self::repair::{lost_marker, parse_lost_marker, serve_peer};
+use crate::disk_queue::DiskQueue;
+use crate::effect::{HaltReason, Outputs};
+use crate::input::{DiskError, DiskReply};
+use crate::mark::Mark;
+use crate::node::context::NodeContext;
+use crate::node::log::Log;
+use crate::node::store::Store;
+use crate::types::{DiskOp, JobId};
+use crate::values;
+use crate::values::new_file::NewFile;
+use crate::values::placer::Placer;
+
+/// Apply waits once the values in memory have grown by one of this many parts of the budget, and by two files, while
+/// files were being written.
+const BACKLOG_PARTS: u64 = 4;
+
+/// All that is in progress. A snapshot ends it.
+#[derive(Default)]
+pub(crate) struct Values {
+    placer: Placer,
+    /// The least that was due since the placer was last idle. Only growth beyond it pauses apply, so that the backlog
+    /// after an upgrade does not.
+    unplaced_bytes_min: Option<u64>,
+    /// Whether the current step must not start to apply an entry.
+    pub(crate) is_behind: bool,
+    pub(crate) prefetch: Prefetch,
+    pub(crate) collection: Collection,
+    pub(crate) repair: Repair,
+}
+
+impl Values {
+    /// Returns the files that are being written.
+    pub(crate) fn new_files(&self) -> impl Iterator<Item = &NewFile> {
+        self.placer.file.iter().chain(&self.collection.file)
+    }
+
+    fn new_files_mut(&mut self) -> impl Iterator<Item = &mut NewFile> {
+        self.placer.file.iter_mut().chain(&mut self.collection.file)
+    }
+
+    /// Retries the allocations that have found the disk full.
+    pub(crate) fn retry(&mut self, disk: &mut DiskQueue) {
+        self.new_files_mut().for_each(|file| file.retry(disk));
+    }
+
+    /// Records a completion, which may be that of another job.
+    pub(crate) fn job_done(&mut self, id: JobId, log: &mut Log) {
+        self.new_files_mut().for_each(|file| file.job_done(id, &mut log.value_files, &mut log.disk));
+        self.collection.job_done(id);
+    }
+
+    /// Handles a completed disk operation, and returns whether it was one for a new file.
+    pub(crate) fn disk_done(
+        &mut self,
+        op: DiskOp,
+        result: &Result<DiskReply, DiskError>,
+        disk: &mut DiskQueue,
+        out: &mut Outputs,
+    ) -> Result<bool, HaltReason> {
+        for file in self.new_files_mut() {
+            if file.disk_done(op, result, disk)? {
+                if file.denied_bytes().is_some() {
+                    out.mark(Mark::ValueFileDenied);
+                }
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Store {
+    /// Returns whether records wait to be replaced, which takes a wakeup for each slice.
+    pub(crate) fn has_records_to_replace(&self) -> bool {
+        !self.state.is_applying()
+            && (self.values.new_files().any(NewFile::is_durable) || self.values.repair.has_found())
+    }
+
+    /// Returns whether apply cannot continue before a value file is written, or a value is read.
+    pub(crate) fn waits_for_values(&self) -> bool {
+        self.values.prefetch.is_blocked || self.values.is_behind && !self.state.is_applying()
+    }
+
+    /// Continues all work on value files. Called in every step, after apply.
+    pub(crate) fn advance_values(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
+        if ctx.config.value_budget_bytes.is_none()
+            && !self.state.as_view().has_value_files()
+            && self.values.collection.is_idle()
+        {
+            return;
+        }
+        if ctx.budget.is_wakeup() && self.has_records_to_replace() {
+            self.replace_records(ctx, out);
+        }
+        let store = &self.state.as_view().store;
+        let Values { placer, unplaced_bytes_min, is_behind, .. } = &mut self.values;
+        // On a full disk, the space is for the WAL and the checkpoint.
+        if values::is_allowed(store) && !ctx.is_stopping && !log.lacks_reserve && !log.writer.lacks_space() {
+            log.with_io(ctx, |io| placer.begin_if_due(io, store, 0));
+        }
+        let unplaced_bytes = store.mvcc.history.unplaced_bytes();
+        let least_bytes = unplaced_bytes_min.map_or(unplaced_bytes, |least| least.min(unplaced_bytes));
+        *unplaced_bytes_min = placer.is_progressing().then_some(least_bytes);
+        let backlog_bytes_max =
+            ctx.config.value_budget_bytes.unwrap_or(0) / BACKLOG_PARTS + 2 * ctx.config.value_file_bytes;
+        let was_behind = *is_behind;
+        *is_behind = placer.is_progressing() && unplaced_bytes - least_bytes > backlog_bytes_max;
+        if *is_behind && !was_behind {
+            out.mark(Mark::ApplyWaitsForValueFile);
+        }
+        self.continue_collection(ctx, log, out);
+    }
+
+    fn replace_records(&mut self, ctx: &NodeContext, out: &mut Outputs) {
+        let records_max = ctx.config.apply_slice_keys.max(1) as usize;
+        let mvcc = &mut self.state.store_mut().mvcc;
+        let Values { placer, collection, repair, .. } = &mut self.values;
+        repair.replace_records(mvcc, out);
+        if placer.has_durable_file() {
+            if placer.replace_records(mvcc, records_max) {
+                out.mark(Mark::ValueFileWritten);
+            }
+        } else if collection.file.take_if(|file| file.is_durable() && file.replace_records(mvcc, records_max)).is_some()
+        {
+            out.mark(Mark::ValueFilesCollected);
+            collection.is_due = true;
+        }
+    }
+
+    /// Runs the timers of value files. Called on every tick.
+    pub(crate) fn tick_values(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
+        self.values.collection.is_due = self.state.as_view().has_value_files();
+        self.values.prefetch.retry(log);
+        if log.value_files.is_used() {
+            self.watches.release_value_files();
+        }
+        self.request_repairs(ctx, log, out);
+    }
+}

@@ -1,0 +1,128 @@
+//! The rules for a member's value files.
+//!
+//! * The store refers only to files that are durable, and to none before cluster version 7.
+//! * A member finds damage only in a file that a fault has affected. So no restart misses a file that it needs.
+//! * A file that neither the store, the newest checkpoint nor a transfer needs is removed.
+
+use detcd_core::activity::Event;
+use detcd_core::encryption::EncryptionState;
+use detcd_core::state_machine::{ValuesOnDisk, parse_value_file_name, value_file_name};
+use detcd_core::types::NodeId;
+use detcd_core::{Mark, NodeConfig, Note};
+
+use super::files::is_checkpoint;
+use super::state_bytes;
+use crate::check::{Finding, Source};
+use crate::observe::StepEnd;
+use crate::sorted::SortedSet;
+
+/// The first cluster version with value files.
+const SINCE_VERSION: u64 = 7;
+
+/// A member removes obsolete files on each tick. It has forgotten one that is still there after this many.
+const REMOVAL_TICKS: u64 = 10;
+
+/// The value files of one incarnation of a member.
+#[derive(Debug, Default)]
+pub(super) struct ValueFiles {
+    /// What the store had on disk after the last step.
+    totals: ValuesOnDisk,
+    /// The files that the newest checkpoint names, once this incarnation has written one, and those of the next.
+    named: Option<SortedSet<u64>>,
+    being_named: SortedSet<u64>,
+    /// The recipients of snapshots.
+    sending: SortedSet<NodeId>,
+    /// An obsolete file, and the tick at which it was first seen.
+    obsolete: Option<(u64, u64)>,
+    /// The files in which the member has found damage, and whether it has found one since it began a checkpoint.
+    damaged: SortedSet<u64>,
+    has_new_damage: bool,
+}
+
+fn numbers(step: &StepEnd<'_>) -> SortedSet<u64> {
+    step.view.value_files().map(|(number, _)| number).collect()
+}
+
+/// Returns the numbers and sizes of the files on the disk to which the store does not refer.
+fn unused(step: &StepEnd<'_>) -> impl Iterator<Item = (u64, u64)> {
+    let used = numbers(step);
+    let disk = step.disk;
+    let on_disk = disk.files().filter_map(|file| Some((parse_value_file_name(file)?, disk.size_of(file)?)));
+    on_disk.filter(move |(number, _)| !used.contains(number))
+}
+
+/// Returns whether a checkpoint may be written for the files that it makes obsolete: they take more space than it
+/// does, or have a former key.
+pub(super) fn frees_enough(config: &NodeConfig, step: &StepEnd<'_>) -> bool {
+    let unused_bytes: u64 = unused(step).map(|(_, bytes)| bytes).sum();
+    let checkpoints = step.disk.files().filter(|file| is_checkpoint(file)).filter_map(|file| step.disk.size_of(file));
+    let freed_bytes = unused_bytes + checkpoints.sum::<u64>().saturating_sub(state_bytes(step.view));
+    let is_rewriting = matches!(step.status.encryption.state, EncryptionState::Rewriting | EncryptionState::Blocked);
+    let has_files = unused_bytes > 0 || step.view.has_value_files();
+    has_files && freed_bytes >= state_bytes(step.view).max(config.value_file_bytes) || is_rewriting && unused_bytes > 0
+}
+
+impl ValueFiles {
+    /// Returns whether a checkpoint may begin because of damage: once it is found, and once its file is out of use.
+    pub(super) fn begins_after_damage(&mut self, step: &StepEnd<'_>) -> bool {
+        std::mem::take(&mut self.has_new_damage)
+            || step.events.iter().any(|event| matches!(event, Event::ValueDamaged(_)))
+            || unused(step).any(|(number, _)| self.damaged.contains(&number))
+    }
+
+    pub(super) fn step_ended(&mut self, step: &StepEnd<'_>) -> Result<(), Finding> {
+        for event in step.events {
+            match event {
+                Event::ValueDamaged(value) if !step.disk.was_unreadable(&value.file_name()) => {
+                    let file = value.file_name();
+                    return Err(finding!("cannot read {value}")
+                        .but(Source::Faults, "nothing is wrong with that file")
+                        .about_file(&file));
+                }
+                Event::ValueDamaged(value) => {
+                    self.damaged.insert(value.file);
+                    self.has_new_damage = true;
+                }
+                Event::SnapshotSendStarted { to, .. } => _ = self.sending.insert(*to),
+                Event::SnapshotSendEnded { to, .. } => _ = self.sending.remove(to),
+                _ => {}
+            }
+        }
+        for note in step.notes {
+            match note {
+                Note::Installed { .. } => self.named = Some(SortedSet::new()),
+                Note::Mark(text) if *text == Mark::CheckpointBegun.text() => self.being_named = numbers(step),
+                Note::Mark(text) if *text == Mark::CheckpointDurable.text() => {
+                    self.named = Some(std::mem::take(&mut self.being_named));
+                }
+                _ => {}
+            }
+        }
+        let totals = step.view.values_on_disk();
+        if std::mem::replace(&mut self.totals, totals).file_bytes == totals.file_bytes || totals.files == 0 {
+            return Ok(());
+        }
+        if step.view.version() < SINCE_VERSION {
+            return Err(finding!("has value files at cluster version {}", step.view.version()).about_file(".val"));
+        }
+        let mut names = step.view.value_files().map(|(number, _)| value_file_name(number));
+        match names.find(|file| !step.disk.is_durable(file)) {
+            Some(file) => Err(finding!("relies on {file}").but(Source::Disk, "it is not durable").about_file(&file)),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that a member at rest keeps no obsolete file for long.
+    pub(super) fn check_at_rest(&mut self, step: &StepEnd<'_>, tick: u64) -> Result<(), Finding> {
+        let former = self.obsolete.take();
+        let (Some(named), true) = (&self.named, self.sending.is_empty()) else { return Ok(()) };
+        let Some((number, _)) = unused(step).find(|(number, _)| !named.contains(number)) else { return Ok(()) };
+        let since = former.filter(|(known, _)| *known == number).map_or(tick, |(_, since)| since);
+        self.obsolete = Some((number, since));
+        if tick > since + REMOVAL_TICKS {
+            let file = value_file_name(number);
+            return Err(finding!("keeps the obsolete file {file}").about_file(&file));
+        }
+        Ok(())
+    }
+}

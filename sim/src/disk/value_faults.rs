@@ -1,0 +1,47 @@
+//! The faults of value files, which strike while their member runs: bit flips and failing reads.
+
+use bytes::Bytes;
+use detcd_core::effect::FileName;
+use detcd_core::state_machine::parse_value_file_name;
+
+use super::Disk;
+
+/// Returns whether `file` is the name of a value file.
+pub(crate) fn is_value_file(file: &str) -> bool {
+    file.ends_with(".val") && parse_value_file_name(file).is_some()
+}
+
+impl Disk {
+    /// Flips a bit of a durable value file.
+    pub(crate) fn rot_value(&mut self, file: &FileName, offset: u64, mask: u8) {
+        let flipped = self.peek(file, offset, 1)[0] ^ mask;
+        self.overwrite(file, offset, Bytes::copy_from_slice(&[flipped]));
+        self.rotten.insert(self.names[file]);
+        self.note_unreadable(file);
+    }
+
+    /// Remembers that a fault has made a read of this file fail.
+    pub(crate) fn note_unreadable(&mut self, file: &FileName) {
+        self.unreadable.insert(file.clone());
+    }
+
+    /// Returns whether a fault has ever affected a value file of this name.
+    pub(crate) fn was_unreadable(&self, file: &str) -> bool {
+        self.unreadable.iter().any(|name| **name == *file)
+    }
+
+    /// Returns whether a fault has ever affected any value file.
+    pub(crate) fn had_value_fault(&self) -> bool {
+        !self.unreadable.is_empty()
+    }
+
+    /// Returns the value files that exist, and have a flipped bit.
+    pub(crate) fn rotten_value_files(&self) -> impl Iterator<Item = &FileName> {
+        self.unreadable.iter().filter(|file| self.names.get(*file).is_some_and(|inode| self.rotten.contains(inode)))
+    }
+
+    /// Returns whether the member has left a marker that it needs a value which nobody has any more.
+    pub(crate) fn has_lost_value(&self) -> bool {
+        self.had_value_fault() && self.files().any(|file| file.ends_with(".lost"))
+    }
+}

@@ -1,0 +1,163 @@
+//! Tests real members whose values are on disk (`docs/reference/value-files.md`).
+
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+
+use detcd_tests::calls::wait_for;
+use etcd_client::WatchOptions;
+
+use super::*;
+use crate::monitoring::metric;
+
+const KEYS: usize = 500;
+const VALUE_BYTES: usize = 8 << 10;
+/// With this, each MiB of values becomes a file.
+const NO_BUDGET: &str = "--value-memory-bytes=1";
+const UNREADABLE: &str = "cannot read a value from disk";
+
+fn key(number: usize) -> String {
+    format!("k{number:03}")
+}
+
+/// Returns a value that does not compress.
+fn value(number: usize) -> Vec<u8> {
+    let word = |at| BuildHasherDefault::<DefaultHasher>::new().hash_one((number, at)).to_le_bytes();
+    (0..VALUE_BYTES / 8).flat_map(word).collect()
+}
+
+async fn connect(cluster: &Cluster, member: usize) -> Client {
+    Client::connect([cluster.members()[member].client_url()], None).await.expect("it serves")
+}
+
+/// Starts a cluster, and writes until most values of each member are on disk.
+fn filled(members: usize) -> Cluster {
+    let options = ClusterOptions { program: launch::detcd(), members, flags: vec![NO_BUDGET.into()] };
+    let cluster = Cluster::start(&options).expect("the members start");
+    block_on(async {
+        let mut client = connect(&cluster, 0).await;
+        for first in (0..KEYS).step_by(10) {
+            let puts: Vec<_> = (first..first + 10).map(|number| TxnOp::put(key(number), value(number), None)).collect();
+            client.txn(Txn::new().and_then(puts)).await.expect("it writes");
+        }
+    });
+    (0..members).for_each(|member| wait_for_files(&cluster, member));
+    cluster
+}
+
+fn wait_for_files(cluster: &Cluster, member: usize) {
+    wait_for("value files", || metric(cluster, member, "detcd_value_files", &[]) >= 3.0);
+}
+
+/// Flips a bit in the value of one of the first keys, and returns the file that has it.
+fn damage(cluster: &Cluster, member: usize, number: usize) -> PathBuf {
+    let value = value(number);
+    let offset = "detcdva1".len() + number * VALUE_BYTES;
+    let files = cluster.members()[member].data_dir().join("member/snap").read_dir().expect("a directory");
+    let paths = files.map(|file| file.expect("an entry").path());
+    let has_value = |path: &PathBuf| {
+        path.extension().is_some_and(|it| it == "val")
+            && std::fs::read(path).is_ok_and(|bytes| bytes.get(offset..).is_some_and(|it| it.starts_with(&value)))
+    };
+    let path = paths.filter(has_value).max().expect("a file has the value");
+    let file = std::fs::File::options().write(true).open(&path).expect("the file exists");
+    file.write_all_at(&[value[0] ^ 1], offset as u64).expect("it is writable");
+    path
+}
+
+/// Returns whether a list of all keys succeeds. Its values must be right then.
+fn lists_all(cluster: &Cluster, member: usize) -> bool {
+    let list = async { connect(cluster, member).await.get("k", Some(GetOptions::new().with_prefix())).await };
+    let Ok(listed) = block_on(list) else { return false };
+    assert!(listed.kvs().iter().map(|kv| kv.value().to_vec()).eq((0..KEYS).map(value)));
+    true
+}
+
+#[test]
+fn members_that_have_each_lost_another_value_repair_it_and_skip_no_event() {
+    let cluster = filled(3);
+    (0..3).for_each(|member| _ = damage(&cluster, member, 5 + member));
+    block_on(async {
+        let history = WatchOptions::new().with_prefix().with_start_revision(1);
+        let mut stream = connect(&cluster, 0).await.watch("k", Some(history)).await.expect("a watcher");
+        let mut values = Vec::new();
+        while values.len() < KEYS {
+            let response = stream.message().await.expect("the stream waits").expect("it goes on");
+            values.extend(response.events().iter().map(|event| event.kv().expect("a put").value().to_vec()));
+        }
+        assert!(values.into_iter().eq((0..KEYS).map(value)));
+        let is_unchanged = Compare::value(key(6), CompareOp::Equal, value(6));
+        let txn = Txn::new().when([is_unchanged]).and_then([TxnOp::put("done", "", None)]);
+        assert!(connect(&cluster, 1).await.txn(txn).await.expect("apply waits").succeeded());
+    });
+    for member in 0..3 {
+        wait_for("a list", || lists_all(&cluster, member));
+        assert!(cluster.members()[member].log().contains("found a damaged value"));
+        wait_for("the repair", || metric(&cluster, member, "detcd_value_files_damaged_values", &[]) == 0.0);
+    }
+}
+
+#[test]
+fn a_sole_member_refuses_what_needs_a_damaged_value_until_that_is_compacted() {
+    let mut cluster = filled(1);
+    cluster.terminate(0).expect("it stops");
+    cluster.restart(0).expect("it has its data");
+    wait_for_files(&cluster, 0);
+    wait_for("a list", || lists_all(&cluster, 0));
+    let damaged_file = block_on(async {
+        let mut client = connect(&cluster, 0).await;
+        // A restart must not replay this.
+        let is_unchanged = Compare::value(key(5), CompareOp::Equal, value(5));
+        let txn = Txn::new().when([is_unchanged]).and_then([TxnOp::put("done", "", None)]);
+        assert!(client.txn(txn).await.expect("it writes").succeeded());
+        let damaged_file = damage(&cluster, 0, 5);
+        let error = client.get(key(5), None).await.expect_err("it is damaged").to_string();
+        assert!(error.contains(UNREADABLE) && error.contains(&key(5)), "{error}");
+        let keep = client.put(key(5), "", Some(PutOptions::new().with_ignore_value())).await;
+        assert!(keep.expect_err("it needs the value").to_string().contains(UNREADABLE));
+        let overwrite = client.put(key(5), value(5), Some(PutOptions::new().with_prev_key())).await;
+        assert!(overwrite.expect_err("it has no previous value").to_string().contains("request timed out"));
+        let found = client.get(key(5), None).await.expect("the put was applied");
+        assert_eq!(found.kvs()[0].version(), 2);
+        wait_for("the metric", || metric(&cluster, 0, "detcd_value_files_damaged_values", &[]) == 1.0);
+        client.compact(found.header().expect("a header").revision(), None).await.expect("it compacts");
+        damaged_file
+    });
+    wait_for("the end of the damage", || metric(&cluster, 0, "detcd_value_files_damaged_values", &[]) == 0.0);
+    assert!(lists_all(&cluster, 0));
+    wait_for("the removal of the damaged file", || !damaged_file.exists());
+    cluster.terminate(0).expect("it stops");
+    cluster.restart(0).expect("it has its data");
+    wait_for("a list after the restart", || lists_all(&cluster, 0));
+}
+
+#[test]
+fn a_backup_and_a_directory_restore_into_value_files_from_which_a_joiner_gets_its_snapshot() {
+    let mut source = filled(1);
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("backup");
+    block_on(async {
+        let mut stream = connect(&source, 0).await.snapshot().await.expect("it begins");
+        let mut bytes = Vec::new();
+        while let Some(piece) = stream.message().await.expect("it goes on") {
+            bytes.extend_from_slice(piece.blob());
+        }
+        std::fs::write(&file, bytes).expect("it is written");
+    });
+    source.terminate(0).expect("it stops");
+    for from in [file, source.members()[0].data_dir()] {
+        let options = ClusterOptions { flags: vec![NO_BUDGET.into()], ..sole(&launch::detcd()) };
+        let mut cluster = Cluster::prepare(&options).expect("it has ports");
+        let (is_done, said) = restore(&cluster, 0, &from, &[NO_BUDGET]);
+        assert!(is_done, "{said}");
+        assert!(cluster.members()[0].data_dir().join("member/snap").read_dir().expect("a directory").count() > 3);
+        cluster.restart(0).expect("it starts");
+        wait_for("a list", || lists_all(&cluster, 0));
+        let joiner = cluster.prepare_joining(&[0]);
+        let add = async || connect(&cluster, 0).await.member_add([cluster.members()[joiner].peer_url()], None).await;
+        wait_for("the addition", || block_on(add()).is_ok());
+        cluster.restart(joiner).expect("it starts");
+        wait_for("a list at the joiner", || lists_all(&cluster, joiner));
+        wait_for_files(&cluster, joiner);
+    }
+}
