@@ -238,6 +238,17 @@ def disk_is_full(it):
     return observe(cluster, "is_disk_full", is_set)
 
 
+def sole_member_loses_a_value_file(it):
+    cluster = it.cluster(1, "--value-memory-bytes=1", "--compress-values=false").start()
+    for number in range(3):
+        cluster.call("kv/put", {"key": encode(str(number)), "value": encode("v" * 700_000)})
+    wait_for("a value file", lambda: cluster.metric(cluster.urls[0], "detcd_value_files"))
+    min(it.folder.glob("m0.detcd/member/snap/*.val")).write_bytes(b"")
+    with contextlib.suppress(urllib.error.HTTPError):
+        cluster.call("kv/range", {"key": encode("0")})
+    return observe(cluster, "damaged_values", is_set)
+
+
 def emptied_member_founds_a_second_cluster(it):
     cluster = it.cluster(3).start()
     put(cluster, "former")
@@ -300,6 +311,7 @@ CASES = {
     "detcdStandbyFailing": leader_lacks_the_flag,
     "detcdNoMemory": memory_limit_is_low,
     "detcdDiskFull": disk_is_full,
+    "detcdValuesDamaged": sole_member_loses_a_value_file,
     "detcdTwoHistories": emptied_member_founds_a_second_cluster,
     "detcdComparisonIncomplete": member_misses_the_hash_checks,
     "detcdKeyReloadFailing": key_file_is_deleted,

@@ -79,6 +79,12 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: The disk of {{ $labels.instance }} is full.
+  - alert: detcdValuesDamaged
+    expr: detcd_value_files_damaged_values > 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} has damaged values that no peer has replaced. Its log names a key."
   - alert: detcdTwoHistories
     expr: detcd_server_has_two_histories > 0
     for: 1m
