@@ -249,6 +249,10 @@ marks! {
         ApplyWaitsForValueFile = "values: apply waits for a file",
         /// An entry needed values that were on disk.
         ValuesPrefetched = "values: fetched for an entry",
+        /// A leader moved entries that the recipient of a snapshot needs from memory into a file.
+        LogSpilled = "values: the log for a snapshot was written",
+        /// It read such entries, to send them.
+        SpilledLogRead = "values: the log for a snapshot was read",
         /// A value was found to be damaged.
         ValueDamaged = "values: damage was found",
         /// A damaged value was replaced by a peer's.

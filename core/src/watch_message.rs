@@ -87,6 +87,12 @@ impl SharedEvent {
         self.records_on_disk().next().is_some()
     }
 
+    /// Returns the event's values that are on disk, if another reader holds them all.
+    #[doc(hidden)]
+    pub fn held(&self) -> Option<Vec<Bytes>> {
+        self.records_on_disk().map(Record::held).collect()
+    }
+
     /// Reads the event's values from the disk. It can be encoded without the disk for as long as the result is kept.
     /// If the `current` view has repaired or moved a value that cannot be read, it is taken from there.
     ///

@@ -1,5 +1,6 @@
 //! The in-memory suffix of the Raft log, which implements raft-rs's `Storage`. A follower that needs older entries gets
-//! a snapshot. raft-rs sees normal entries only as stubs without their data (see [`wire`]).
+//! a snapshot, unless they are [on disk](super::spilled). raft-rs sees normal entries only as stubs without their
+//! data (see [`wire`]).
 
 use std::collections::VecDeque;
 
@@ -7,6 +8,7 @@ use bytes::{Bytes, BytesMut};
 use raft::eraftpb::{self, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
+use super::spilled::Spilled;
 use super::wire::Payload;
 use super::{convert, wire};
 use crate::log::{ConfState, Entry, EntryKind, HardState, SnapshotMeta};
@@ -17,6 +19,7 @@ pub(super) struct LogCache {
     /// The index and term of the entry before the first of `entries`.
     base: (LogIndex, Term),
     entries: VecDeque<Entry>,
+    pub(super) spilled: Spilled,
     /// The data of entries in raft-rs's unstable log, in index order.
     fresh: VecDeque<Entry>,
     /// The unused rest of the memory block into which entry data is copied.
@@ -41,7 +44,8 @@ impl LogCache {
         assert!(base.0 <= applied.index, "the state stands before the log begins");
         let (entries, fresh) = (VecDeque::new(), VecDeque::new());
         let block = BytesMut::new();
-        LogCache { base, entries, fresh, block, bytes: 0, read_bytes_max, hard_state, snapshot: applied }
+        let spilled = Spilled::default();
+        LogCache { base, entries, spilled, fresh, block, bytes: 0, read_bytes_max, hard_state, snapshot: applied }
     }
 
     /// Stores the data of stubs that raft-rs has just appended, until [`LogCache::complete`] needs it. The payloads
@@ -139,12 +143,14 @@ impl LogCache {
         let entry = self.entries.pop_front().expect("applied entries are in the log");
         self.bytes -= entry.data.len() as u64;
         self.base = (entry.index, entry.term);
+        self.spilled.follow_log(entry.index);
         assert!(!self.entries.is_empty() || self.bytes == 0, "an empty log holds no data");
     }
 
     /// Discards all entries, and restarts the log after the snapshot `meta`.
     pub(super) fn install(&mut self, meta: SnapshotMeta) {
         self.entries.clear();
+        self.spilled = Spilled::default();
         self.fresh.clear();
         self.bytes = 0;
         self.base = (meta.index, meta.term);
@@ -173,6 +179,17 @@ impl LogCache {
         self.base.0
     }
 
+    /// Returns the index just before the first entry in memory or on disk.
+    pub(super) fn kept_after(&self) -> LogIndex {
+        self.spilled.span().map_or(self.base.0, |(base, _)| base.min(self.base.0))
+    }
+
+    /// Returns the applied entries after `index`, which must not be before the base.
+    pub(super) fn applied_after(&self, index: LogIndex) -> impl Iterator<Item = &Entry> {
+        let count = |until: LogIndex| usize::try_from(until.0 - self.base.0.0).expect("the log fits in memory");
+        self.entries.range(count(index.min(self.snapshot.index))..count(self.snapshot.index))
+    }
+
     /// Returns the index of the last entry.
     pub(super) fn last(&self) -> LogIndex {
         LogIndex(self.base.0.0 + self.entries.len() as u64)
@@ -194,7 +211,8 @@ impl LogCache {
     /// Returns the entry with this index and term, if it is in memory. Index and term identify an entry (Raft, section
     /// 5.3).
     pub(super) fn entry(&self, index: LogIndex, term: Term) -> Option<&Entry> {
-        self.at(index).filter(|entry| entry.term == term)
+        let entry = self.at(index).or_else(|| self.spilled.entries_from(index)?.first());
+        entry.filter(|entry| entry.term == term)
     }
 
     /// Asserts that the entries are consecutive and counted, and that their terms never fall. Returns their number.
@@ -229,37 +247,34 @@ impl Storage for LogCache {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _context: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<eraftpb::Entry>> {
-        let first = self.base.0.0 + 1;
-        if low < first {
-            return Err(raft::Error::Store(StorageError::Compacted));
-        }
         assert!(high <= self.last().0 + 1, "raft-rs asked for entries {low}..{high} of a log that ends before");
         let max_size = max_size.into().map_or(u64::MAX, |max| max.min(self.read_bytes_max));
-        let mut size = 0;
-        let offset = |index: u64| usize::try_from(index - first).expect("the log fits in memory");
-        let wanted = self.entries.range(offset(low)..offset(high.max(low)));
-        let mut entries = Vec::with_capacity(wanted.len().min(wire::ENTRIES_AT_ONCE));
-        for entry in wanted {
-            size += entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES;
-            if size > max_size && !entries.is_empty() {
-                break;
-            }
-            entries.push(convert::entry_to_raft(entry));
+        let count = usize::try_from(high.saturating_sub(low)).unwrap_or(usize::MAX);
+        if let Some(offset) = low.checked_sub(self.base.0.0 + 1) {
+            let offset = usize::try_from(offset).expect("the log fits in memory");
+            return Ok(stubs(self.entries.range(offset..offset + count), max_size));
         }
-        Ok(entries)
+        match self.spilled.entries_from(LogIndex(low)) {
+            Some(entries) => Ok(stubs(entries.iter().take(count), max_size)),
+            None if low > self.kept_after().0 && context.can_async() => {
+                Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable))
+            }
+            None => Err(raft::Error::Store(StorageError::Compacted)),
+        }
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
         if index < self.base.0.0 {
-            return Err(raft::Error::Store(StorageError::Compacted));
+            let term = self.spilled.term_of(LogIndex(index));
+            return term.map(|term| term.0).ok_or(raft::Error::Store(StorageError::Compacted));
         }
         self.term_of(LogIndex(index)).map(|term| term.0).ok_or(raft::Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.base.0.0 + 1)
+        Ok(self.kept_after().0 + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
@@ -274,6 +289,20 @@ impl Storage for LogCache {
         }
         Ok(Snapshot { data: Vec::new(), metadata: Some(convert::meta_to_raft(&self.snapshot)) })
     }
+}
+
+/// Converts the first of `wanted`, and those after it that fit into `bytes_max`.
+fn stubs<'a>(wanted: impl ExactSizeIterator<Item = &'a Entry>, bytes_max: u64) -> Vec<eraftpb::Entry> {
+    let mut bytes = 0;
+    let mut entries = Vec::with_capacity(wanted.len().min(wire::ENTRIES_AT_ONCE));
+    for entry in wanted {
+        bytes += entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES;
+        if bytes > bytes_max && !entries.is_empty() {
+            break;
+        }
+        entries.push(convert::entry_to_raft(entry));
+    }
+    entries
 }
 
 /// The size of the memory blocks that hold entry data.

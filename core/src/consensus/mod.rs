@@ -16,6 +16,7 @@ mod outbox;
 mod proposing;
 mod repair;
 mod sending;
+mod spilled;
 mod suspicion;
 mod validate;
 mod wire;

@@ -27,6 +27,8 @@ pub(crate) enum Purpose {
     Peer(NodeId),
     /// The snapshot of this index, for a follower.
     Snapshot(NodeId, LogIndex),
+    /// A follower that needs entries which are no longer in memory.
+    Log,
     /// The scrub or the collection of a whole file.
     File,
 }

@@ -164,6 +164,12 @@ impl NewFile {
         matches!(self.stage, Stage::Durable)
     }
 
+    /// Returns the records of a durable file whose values are not those of a store.
+    pub(crate) fn into_records(self) -> impl Iterator<Item = Record> {
+        assert!(self.is_durable(), "a record refers only to a durable file");
+        self.records
+    }
+
     /// Replaces up to `records_max` records in `mvcc`, and returns whether those were the last.
     pub(crate) fn replace_records(&mut self, mvcc: &mut Mvcc, records_max: usize) -> bool {
         assert!(self.is_durable(), "a record refers only to a durable file");

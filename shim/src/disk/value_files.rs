@@ -209,6 +209,12 @@ impl ValueReader for Reader {
 /// Closes the file, so that its removal frees its space.
 impl Drop for Reader {
     fn drop(&mut self) {
+        // A file that got no values is never removed.
+        let mut readers = lock(&self.shared.readers);
+        if readers.get(&self.name).is_some_and(|known| known.strong_count() == 0) {
+            readers.remove(&self.name);
+        }
+        drop(readers);
         if let Some(file) = lock(&self.handle).file() {
             lock(&self.shared.opened).retain(|opened| !Arc::ptr_eq(opened, &file));
         }
@@ -253,7 +259,7 @@ mod tests {
         }
         assert_eq!(lock(&files.0.opened).len(), OPEN_FILES_MAX);
         drop(readers);
-        assert!(lock(&files.0.opened).is_empty());
+        assert!(lock(&files.0.opened).is_empty() && lock(&files.0.readers).is_empty());
     }
 
     #[test]

@@ -1,11 +1,12 @@
 //! Submits client requests from async tasks to the node's thread, executes reads, and limits how many are in flight.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use detcd_core::api::planner::Planner;
 use detcd_core::api::read_stream::{self, RangeChunks};
 use detcd_core::api::{self, Caller, ReadRequest, Request, Response, Status};
@@ -19,6 +20,7 @@ use super::Published;
 use super::budgets::Budgets;
 use super::fair_queue::{Connection, Demand, Origin};
 use super::inbox::{Answer, Inbox, Item, Waiting};
+use super::recent_values::RecentValues;
 use super::stages::Stages;
 use crate::os::environment::Limit;
 use crate::os::host::Host;
@@ -59,6 +61,7 @@ pub struct Calls {
     calls_free: Arc<Semaphore>,
     long_reads_free: Arc<Semaphore>,
     disk_reads_free: Arc<Semaphore>,
+    recent_values: Arc<Mutex<RecentValues>>,
     chunked_ranges_free: Arc<Semaphore>,
     chunked_ranges_max: usize,
     /// One permit for each watch stream that may still be opened.
@@ -155,6 +158,7 @@ impl Calls {
             busy_streams: Arc::default(),
             long_reads_free: Arc::new(Semaphore::new(LONG_READS_MAX)),
             disk_reads_free: Arc::new(Semaphore::new(DISK_READS_MAX)),
+            recent_values: Arc::default(),
             chunked_ranges_free: Arc::new(Semaphore::new(chunked_ranges_max)),
             chunked_ranges_max,
             streams_free: Arc::new(Semaphore::new(budgets.watch_streams)),
@@ -282,6 +286,11 @@ impl Calls {
             drop(done.send(result));
         });
         result.await.expect("a read has panicked")
+    }
+
+    /// Keeps values that have been read from disk in memory for a while.
+    pub(crate) fn keep_values(&self, values: Vec<Bytes>) {
+        self.recent_values.lock().unwrap_or_else(PoisonError::into_inner).keep(values);
     }
 
     fn submit(

@@ -22,6 +22,7 @@ pub(crate) mod meetings;
 pub(crate) mod member_status;
 mod pending;
 mod published;
+mod recent_values;
 pub(crate) mod require_leader;
 pub(crate) mod slowed;
 pub(crate) mod stages;

@@ -16,7 +16,7 @@ pub(super) fn reads_disk(message: &WatchMessage) -> bool {
     message.events().iter().any(SharedEvent::reads_disk)
 }
 
-/// Calls `encode` on a blocking thread, while the values of the events are in memory.
+/// Calls `encode` while the values of the events are in memory. If one has to be read, that is on a blocking thread.
 ///
 /// # Errors
 /// Fails if a value cannot be read within the request timeout.
@@ -25,13 +25,19 @@ pub(super) async fn with_values<T: Send + 'static>(
     message: WatchMessage,
     encode: fn(WatchMessage) -> T,
 ) -> Result<T, Box<Unreadable>> {
+    if let Some(_held) = message.events().iter().map(SharedEvent::held).collect::<Option<Vec<_>>>() {
+        return Ok(encode(message));
+    }
     let deadline = calls.host().now() + calls.timeout();
     loop {
         let message = message.clone();
         let current = calls.view();
+        let keeper = Arc::clone(calls);
         let attempt = move || {
             let held: Result<Vec<_>, _> = message.events().iter().map(|event| event.load(&current)).collect();
-            held.map(|_held| encode(message))
+            let held = held?.concat();
+            keeper.keep_values(held.clone());
+            Ok(encode(message))
         };
         match calls.read_disk(attempt).await {
             Err(_) if calls.host().now() < deadline => calls.host().sleep(RETRY_INTERVAL).await,

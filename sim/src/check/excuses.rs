@@ -131,8 +131,10 @@ excuses! {
     /// From 89 % of its memory limit, or 87 % if its use has grown, a leader may end a transfer during which it has
     /// swept over 1 % of the limit, and drop a log that exceeds its budget by as much.
     Excuses TransferNearAlarm = "storage: transfer near the alarm",
-    /// A leader may end a transfer when it has read from a value file that a fault has affected.
+    /// A leader may end a transfer, or drop the log for it, when it has read from a file that a fault has affected.
     Excuses TransferOfDamagedValue = "storage: transfer of a damaged value",
+    /// A leader whose disk is full may drop the log that it has written to disk for a snapshot's recipient.
+    Excuses LogOnFullDisk = "storage: log for a snapshot on a full disk",
     /// A member reports where its in-memory log begins, when a checkpoint starts, and when snapshot transfers start and
     /// end.
     Trusts ReportedLogBase = "storage: reported log",

@@ -243,7 +243,7 @@ impl Member {
         let may_batch = is_call && self.ctx.config.batches_calls && !self.ctx.is_stopping;
         self.is_batching = may_batch && self.next_timer().at > now;
         if self.is_batching {
-            self.snapshots.trim_log(&self.ctx, &mut self.log, &self.store);
+            self.snapshots.trim_log(&self.ctx, &mut self.log, &mut self.store, out);
             return None;
         }
         // Before the tick, whose quorum check would forget a response that has just arrived.

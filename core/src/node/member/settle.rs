@@ -42,7 +42,7 @@ impl Member {
         self.store.watches.pump_unless_behind(self.store.state.as_view(), &header, self.ctx.now, out);
         self.activate_key();
         self.store.advance_values(&self.ctx, &mut self.log, out);
-        self.snapshots.trim_log(&self.ctx, &mut self.log, &self.store);
+        self.snapshots.trim_log(&self.ctx, &mut self.log, &mut self.store, out);
         self.snapshots.checkpoint_step(&self.ctx, &mut self.log, &self.store, out);
         if self.store.state.as_view().needs_version_5() || self.snapshots.receiving.is_compressed() {
             self.log.writer.fence_older_releases();

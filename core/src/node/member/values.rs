@@ -35,6 +35,7 @@ impl Member {
         let mut damaged = Vec::new();
         match purpose {
             Purpose::Apply => store.on_prefetched(fetched, log, out),
+            Purpose::Log => store.values.log.on_read(fetched, log, out),
             Purpose::File => store.on_file_read(op, result, log),
             Purpose::Peer(peer) => damaged = serve_peer(ctx, peer, fetched, out),
             Purpose::Snapshot(to, index) => damaged = snapshots.on_values_read(ctx, log, (to, index), fetched, out),

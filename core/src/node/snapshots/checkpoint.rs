@@ -29,17 +29,6 @@ const ENTRY_FLAT_BYTES: u64 = 64;
 /// On a full disk, a checkpoint is due when the log has grown by the state's size divided by this number.
 const CRAMPED_GROWTH: u64 = 8;
 
-/// The in-memory log may grow to this multiple of its byte and entry limits while followers receive a snapshot or catch
-/// up after one.
-const LOG_FACTOR_SENDING: u64 = 8;
-
-/// It may also grow to one of this many parts of the store. The transfer of a large store takes long, and if the log
-/// were dropped meanwhile, the follower would need one snapshot after another.
-const LOG_PARTS_SENDING: u64 = 4;
-
-/// What an entry takes in memory beside its data.
-const ENTRY_BYTES: u64 = 64;
-
 /// The number of chunks in one write while compression has work. Each disk completion then waits behind large steps,
 /// and with single chunks the WAL would grow to many times the size of the checkpoint. It is also the
 /// number while memory is scarce, because the checkpoint's view keeps what is overwritten and compacted meanwhile.
@@ -245,36 +234,6 @@ impl Snapshots {
         let wanted = raised || grown || since > 0 && (cramped || shrunk || frees_files || !log.writer.has_space());
         let rewrites = self.checkpoints.rewrite_at(log).is_some_and(|index| index <= store.applied());
         may && (wanted || rewrites) && log.ticks >= not_before_tick && log.writer.has_space_for(0, Claim::Relief)
-    }
-
-    /// Drops applied entries from memory when the log exceeds its limits. They stay in the WAL until a checkpoint
-    /// covers them.
-    pub(crate) fn trim_log(&self, ctx: &NodeContext, log: &mut Log, store: &Store) {
-        if log.consensus.is_installing() {
-            return;
-        }
-        let (applied, base, keep) = (store.applied(), log.consensus.log_base(), ctx.config.catchup_entries);
-        let (bytes, bytes_max) = (log.consensus.log_bytes(), ctx.config.log_bytes_max);
-        let entries = applied.0.saturating_sub(base.0);
-        let entries_max = keep.saturating_add(ctx.config.checkpoint_entries.max(1));
-        if bytes < bytes_max && entries < entries_max {
-            return;
-        }
-        let may_grow = bytes < bytes_max.saturating_mul(LOG_FACTOR_SENDING)
-            && entries < entries_max.saturating_mul(LOG_FACTOR_SENDING)
-            || bytes + entries * ENTRY_BYTES < store.state.as_view().stored_bytes() / LOG_PARTS_SENDING;
-        let needed = self.sending.oldest_needed(base).filter(|_| may_grow);
-        let at_most = match needed {
-            Some(needed) if self.sending.newest.may_keep(bytes.saturating_sub(bytes_max), self.memory()) => {
-                needed.min(applied)
-            }
-            _ => applied,
-        };
-        if bytes >= bytes_max {
-            log.consensus.compact_to_bytes(bytes_max / 2, at_most);
-        } else {
-            log.consensus.compact(at_most.min(LogIndex(applied.0 - keep)));
-        }
     }
 
     /// Handles a completed disk operation that is not the WAL's: one for the reserve, a checkpoint or an incoming

@@ -8,6 +8,7 @@ mod read_back;
 pub(crate) mod receive;
 pub(crate) mod reserve;
 pub(crate) mod send;
+mod trimming;
 mod value_files;
 pub(crate) mod window;
 

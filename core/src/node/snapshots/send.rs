@@ -230,7 +230,7 @@ impl Snapshots {
     ) {
         let timeouts = if is_memory_scarce { IDLE_ELECTION_TIMEOUTS } else { STALL_ELECTION_TIMEOUTS };
         let is_stalled = |progressed_at: Instant| ctx.now - progressed_at >= ctx.config.election_timeout * timeouts;
-        let holds_log = log.consensus.log_bytes() >= ctx.config.log_bytes_max;
+        let holds_log = log.consensus.log_bytes() >= ctx.config.log_bytes_max || !store.values.log.is_empty();
         let peers: Vec<NodeId> = self.sending.to.keys().copied().collect();
         for peer in peers {
             let Attempt { meta, window, until, compacted, pinned, .. } = &self.sending.to[&peer];

@@ -32,8 +32,11 @@ impl Snapshots {
         // During a rebuild, the old files may hold the only copy.
         if !log.consensus.is_repairing() && self.damaged_files.is_empty() {
             let written = store.values.new_files().chain(&self.receiving.placer.file).map(|file| file.number);
-            let in_use: BTreeSet<u64> =
-                written.chain(self.sending.value_files()).chain(self.receiving.value_files()).collect();
+            let in_use: BTreeSet<u64> = written
+                .chain(store.values.log.files())
+                .chain(self.sending.value_files())
+                .chain(self.receiving.value_files())
+                .collect();
             let is_needed =
                 |number| files.get(number).is_some() || in_use.contains(&number) || self.checkpoints.names(number);
             log.value_files.remove_unneeded(is_needed, &mut log.disk);

@@ -98,6 +98,11 @@ impl Record {
         self.as_indirect().expect("the value is on disk").expanded.get_or(|| value)
     }
 
+    /// Returns the value on disk, if the result of [`Record::hold`] is still kept.
+    pub(crate) fn held(&self) -> Option<Bytes> {
+        self.as_indirect()?.expanded.get()
+    }
+
     /// Like [`Record::hold`], with the value from the file. Returns `None` if it is in memory anyway.
     ///
     /// # Errors

@@ -18,6 +18,7 @@ mod quota;
 mod slices;
 mod slow_disks;
 mod users;
+mod value_files;
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -2,9 +2,10 @@
 //!
 //! * Applied entries are dropped once the log has reached `log_bytes_max`, or `catchup_entries` and
 //!   `checkpoint_entries` together. A member that sends snapshots may go up to eight times these limits, or to a
-//!   quarter of its store.
+//!   quarter of its store in memory.
 //! * Half of `log_bytes_max` stays in the first case, and `catchup_entries` in the second.
-//! * Within the larger limits, a leader keeps the entries after a snapshot until its recipient has caught up.
+//! * Within the larger limits, a leader keeps the entries after a snapshot until its recipient has caught up. If it has
+//!   moved them to disk, it sends that recipient no second snapshot, unless the disk was full or a read has failed.
 //! * A leader does not give up a transfer before its timeout, unless it cannot read a value.
 //! * Near its memory limit, it may give up a transfer during which it has swept more than 1 % of that limit, and a log
 //!   that exceeds `log_bytes_max` by as much. That is from 89 %, or from 87 % if its use has grown by more than 1 %
@@ -39,6 +40,10 @@ struct Transfer {
     /// The earliest time, by the leader's clock, at which the current stage can time out.
     until: Instant,
     is_acknowledged: bool,
+    /// Whether the follower has acknowledged the snapshot's index, and has rejected no entries since.
+    is_installed: bool,
+    /// Whether the leader has written entries to disk for it.
+    is_on_disk: bool,
     /// What the leader had swept, and the memory that it used, at the start.
     swept_bytes: u64,
     used_bytes: u64,
@@ -70,6 +75,9 @@ pub(super) struct Memory {
     pub(super) may_meet_damage: bool,
     /// Whether the member has given up a transfer in such a step. The checker takes and counts that.
     pub(super) has_met_damage: bool,
+    /// Whether its disk may be full, and whether that has ended the checks of a transfer.
+    pub(super) may_lack_space: bool,
+    pub(super) has_lacked_space: bool,
 }
 
 /// Returns whether a log has reached `factor` times one of its limits.
@@ -104,8 +112,40 @@ impl Memory {
 
     pub(super) fn acknowledged(&mut self, follower: NodeId, index: LogIndex) {
         if let Some(transfer) = self.transfers.get_mut(&follower) {
+            transfer.is_installed |= index >= transfer.needs_after;
             transfer.needs_after = transfer.needs_after.max(index);
         }
+    }
+
+    /// Notes that a follower has rejected entries. It may have lost its data.
+    pub(super) fn rejected(&mut self, follower: NodeId) {
+        self.transfers.get_mut(&follower).into_iter().for_each(|transfer| transfer.is_installed = false);
+    }
+
+    /// Checks the transfers whose entries are on disk.
+    fn check_on_disk(&mut self, step: &StepEnd<'_>) -> Result<(), Finding> {
+        let has_written = step.notes.contains(&Note::Mark(Mark::LogSpilled.text()));
+        self.transfers.values_mut().for_each(|transfer| transfer.is_on_disk |= has_written);
+        if self.transfers.values().any(|transfer| transfer.is_on_disk) && (self.may_lack_space || self.may_meet_damage)
+        {
+            self.has_lacked_space |= self.may_lack_space;
+            self.has_met_damage |= self.may_meet_damage;
+            self.transfers.retain(|_, transfer| !transfer.is_on_disk);
+        }
+        for event in step.events {
+            if let Event::SnapshotSendStarted { to, .. } = event
+                && let Some(transfer) = self.transfers.get(to)
+                && transfer.is_on_disk
+                && transfer.is_installed
+                && (!transfer.is_acknowledged || step.now < transfer.until)
+            {
+                let needed = transfer.needs_after.next();
+                return Err(finding!("sends another snapshot instead of entry {needed}, which it has written to disk")
+                    .about(needed)
+                    .about(Topic::Snapshots));
+            }
+        }
+        Ok(())
     }
 
     /// Checks a step whose applied entries have been added.
@@ -113,6 +153,7 @@ impl Memory {
         // The log may be trimmed before or after a transfer begins in this step.
         let former_used_bytes = self.newest_used_bytes;
         if !self.transfers.is_empty() || !step.events.is_empty() {
+            self.check_on_disk(step)?;
             self.follow_transfers(config, step)?;
         }
         self.commit = step.status.commit;
@@ -143,8 +184,15 @@ impl Memory {
                     let swept_bytes = self.swept_bytes;
                     let used_bytes = self.measured.used_bytes;
                     self.newest_used_bytes = used_bytes;
-                    let transfer =
-                        Transfer { needs_after: index, until, is_acknowledged: false, swept_bytes, used_bytes };
+                    let transfer = Transfer {
+                        needs_after: index,
+                        until,
+                        is_acknowledged: false,
+                        is_installed: false,
+                        is_on_disk: false,
+                        swept_bytes,
+                        used_bytes,
+                    };
                     self.transfers.insert(to, transfer);
                 }
                 Event::SnapshotSendEnded { to, is_acknowledged: true } => {
@@ -214,7 +262,7 @@ impl Memory {
                 "trims a log of {entries_before} entries and {bytes_before} bytes to {entries} entries"
             ));
         }
-        let is_small = size_bytes(entries_before, bytes_before) < step.view.stored_bytes() / 4;
+        let is_small = size_bytes(entries_before, bytes_before) < step.view.resident_bytes() / 4;
         if is_full(config, SENDING_FACTOR, entries_before, bytes_before) && !is_small {
             self.transfers.clear();
         }
@@ -223,7 +271,7 @@ impl Memory {
             self.has_given_up |= !self.transfers.is_empty();
             self.transfers.clear();
         }
-        match self.transfers.values().find(|transfer| transfer.needs_after < self.base) {
+        match self.transfers.values().find(|transfer| transfer.needs_after < self.base && !transfer.is_on_disk) {
             Some(transfer) => {
                 Err(finding!("drops entry {}, which the recipient of its snapshot needs", transfer.needs_after.next())
                     .about(transfer.needs_after.next())

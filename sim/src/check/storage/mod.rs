@@ -174,6 +174,7 @@ impl Running {
         self.files.check_reserve_changes(&self.config, step.view, self.full_until.is_some())?;
         self.compression.step_ended(&self.config, step)?;
         self.value_files.step_ended(step)?;
+        self.memory.may_lack_space = self.full_until.is_some();
         self.memory.step_ended(&self.config, step)
     }
 
@@ -274,6 +275,7 @@ impl Storage {
         if matches!(action, DiskAction::Read { file, .. } if disk.was_unreadable(file)) {
             running.faulty_reads.insert(op);
         }
+        running.value_files.issued(action);
         running.files.issued(&running.config, op, action, disk)
     }
 
@@ -300,6 +302,7 @@ impl Storage {
         self.excuses.count_if(std::mem::take(&mut running.memory.has_given_up), Excuse::TransferNearAlarm);
         running.memory.may_meet_damage = false;
         self.excuses.count_if(std::mem::take(&mut running.memory.has_met_damage), Excuse::TransferOfDamagedValue);
+        self.excuses.count_if(std::mem::take(&mut running.memory.has_lacked_space), Excuse::LogOnFullDisk);
         // Such a step may compress values, and leaves the consequences to the end of its batch.
         let is_batching = is_called && running.config.batches_calls && step.wakeup <= step.now;
         if member.in_flight == 0 && !is_batching {
@@ -338,9 +341,14 @@ impl Storage {
             (IoEvent::JobDone, _) => member.in_flight -= 1,
             (IoEvent::StepEnded(step), _) => return self.step_ended(machine, step),
             (IoEvent::Received { from, frame: PeerFrame::Raft(message) }, Some(running))
-                if message.kind == MessageType::MsgAppendResponse && !message.reject =>
+                if message.kind == MessageType::MsgAppendResponse =>
             {
-                running.memory.acknowledged(from, message.index);
+                if message.reject {
+                    running.memory.rejected(from);
+                } else {
+                    running.memory.acknowledged(from, message.index);
+                    running.value_files.acknowledged(from, message.index);
+                }
             }
             _ => {}
         }

@@ -2,19 +2,20 @@
 //!
 //! * The store refers only to files that are durable, and to none before cluster version 7.
 //! * A member finds damage only in a file that a fault has affected. So no restart misses a file that it needs.
-//! * A file that neither the store, the newest checkpoint nor a transfer needs is removed.
+//! * A file that neither the store, the newest checkpoint nor a transfer needs is removed, and none that the newest
+//!   checkpoint names.
 
 use detcd_core::activity::Event;
 use detcd_core::encryption::EncryptionState;
 use detcd_core::state_machine::{ValuesOnDisk, parse_value_file_name, value_file_name};
-use detcd_core::types::NodeId;
-use detcd_core::{Mark, NodeConfig, Note};
+use detcd_core::types::{LogIndex, NodeId};
+use detcd_core::{DiskAction, Mark, NodeConfig, Note};
 
 use super::files::is_checkpoint;
 use super::state_bytes;
 use crate::check::{Finding, Source};
 use crate::observe::StepEnd;
-use crate::sorted::SortedSet;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The first cluster version with value files.
 const SINCE_VERSION: u64 = 7;
@@ -32,6 +33,11 @@ pub(super) struct ValueFiles {
     being_named: SortedSet<u64>,
     /// The recipients of snapshots.
     sending: SortedSet<NodeId>,
+    /// The index that each recipient in this term has acknowledged. Files may hold the log up to `spilled_until`.
+    recipients: SortedMap<NodeId, LogIndex>,
+    spilled_until: LogIndex,
+    /// The files that the current step removes.
+    removed: Vec<u64>,
     /// An obsolete file, and the tick at which it was first seen.
     obsolete: Option<(u64, u64)>,
     /// The files in which the member has found damage, and whether it has found one since it began a checkpoint.
@@ -70,6 +76,16 @@ impl ValueFiles {
             || unused(step).any(|(number, _)| self.damaged.contains(&number))
     }
 
+    pub(super) fn issued(&mut self, action: &DiskAction) {
+        if let DiskAction::Remove { file } = action {
+            self.removed.extend(parse_value_file_name(file));
+        }
+    }
+
+    pub(super) fn acknowledged(&mut self, follower: NodeId, index: LogIndex) {
+        self.recipients.get_mut(&follower).into_iter().for_each(|known| *known = index.max(*known));
+    }
+
     pub(super) fn step_ended(&mut self, step: &StepEnd<'_>) -> Result<(), Finding> {
         for event in step.events {
             match event {
@@ -83,7 +99,10 @@ impl ValueFiles {
                     self.damaged.insert(value.file);
                     self.has_new_damage = true;
                 }
-                Event::SnapshotSendStarted { to, .. } => _ = self.sending.insert(*to),
+                Event::SnapshotSendStarted { to, index } => {
+                    self.sending.insert(*to);
+                    self.recipients.insert(*to, *index);
+                }
                 Event::SnapshotSendEnded { to, .. } => _ = self.sending.remove(to),
                 _ => {}
             }
@@ -91,12 +110,20 @@ impl ValueFiles {
         for note in step.notes {
             match note {
                 Note::Installed { .. } => self.named = Some(SortedSet::new()),
+                Note::Role { .. } => self.recipients.retain(|to, _| self.sending.contains(to)),
+                Note::Mark(text) if *text == Mark::LogSpilled.text() => self.spilled_until = step.status.applied,
                 Note::Mark(text) if *text == Mark::CheckpointBegun.text() => self.being_named = numbers(step),
                 Note::Mark(text) if *text == Mark::CheckpointDurable.text() => {
                     self.named = Some(std::mem::take(&mut self.being_named));
                 }
                 _ => {}
             }
+        }
+        if let Some(number) =
+            self.removed.drain(..).find(|it| self.named.as_ref().is_some_and(|named| named.contains(it)))
+        {
+            let file = value_file_name(number);
+            return Err(finding!("removes {file}, which its newest checkpoint names").about_file(&file));
         }
         let totals = step.view.values_on_disk();
         if std::mem::replace(&mut self.totals, totals).file_bytes == totals.file_bytes || totals.files == 0 {
@@ -115,7 +142,8 @@ impl ValueFiles {
     /// Checks that a member at rest keeps no obsolete file for long.
     pub(super) fn check_at_rest(&mut self, step: &StepEnd<'_>, tick: u64) -> Result<(), Finding> {
         let former = self.obsolete.take();
-        let (Some(named), true) = (&self.named, self.sending.is_empty()) else { return Ok(()) };
+        let is_sending = !self.sending.is_empty() || self.recipients.values().any(|index| *index < self.spilled_until);
+        let (Some(named), false) = (&self.named, is_sending) else { return Ok(()) };
         let Some((number, _)) = unused(step).find(|(number, _)| !named.contains(number)) else { return Ok(()) };
         let since = former.filter(|(known, _)| *known == number).map_or(tick, |(_, since)| since);
         self.obsolete = Some((number, since));

@@ -4,11 +4,13 @@
 mod collection;
 mod prefetch;
 mod repair;
+mod spilled_log;
 
 use self::collection::Collection;
 use self::prefetch::Prefetch;
 use self::repair::Repair;
 pub(crate) use self::repair::{lost_marker, parse_lost_marker, serve_peer};
+use self::spilled_log::SpilledLog;
 use crate::disk_queue::DiskQueue;
 use crate::effect::{HaltReason, Outputs};
 use crate::input::{DiskError, DiskReply};
@@ -37,16 +39,17 @@ pub(crate) struct Values {
     pub(crate) prefetch: Prefetch,
     pub(crate) collection: Collection,
     pub(crate) repair: Repair,
+    pub(crate) log: SpilledLog,
 }
 
 impl Values {
     /// Returns the files that are being written.
     pub(crate) fn new_files(&self) -> impl Iterator<Item = &NewFile> {
-        self.placer.file.iter().chain(&self.collection.file)
+        self.placer.file.iter().chain(&self.collection.file).chain(&self.log.file)
     }
 
     fn new_files_mut(&mut self) -> impl Iterator<Item = &mut NewFile> {
-        self.placer.file.iter_mut().chain(&mut self.collection.file)
+        self.placer.file.iter_mut().chain(&mut self.collection.file).chain(&mut self.log.file)
     }
 
     /// Retries the allocations that have found the disk full.
@@ -83,8 +86,9 @@ impl Values {
 impl Store {
     /// Returns whether records wait to be replaced, which takes a wakeup for each slice.
     pub(crate) fn has_records_to_replace(&self) -> bool {
-        !self.state.is_applying()
-            && (self.values.new_files().any(NewFile::is_durable) || self.values.repair.has_found())
+        let Values { placer, collection, repair, .. } = &self.values;
+        let has_durable_file = placer.has_durable_file() || collection.file.as_ref().is_some_and(NewFile::is_durable);
+        !self.state.is_applying() && (has_durable_file || repair.has_found())
     }
 
     /// Returns whether apply cannot continue before a value file is written, or a value is read.
