@@ -1,4 +1,4 @@
-//! Tests that the tables and the example in `docs/reference/scenarios.md` match the scenario parser.
+//! Tests that the tables and the example in `docs/reference/scenarios.md` and `sim/SWARM.md` match the scenario parser.
 
 use std::ops::RangeInclusive;
 
@@ -15,6 +15,28 @@ use detcd_sim::scenario::{
 use crate::doc_tables;
 
 const DOCUMENT: &str = "docs/reference/scenarios.md";
+const SWARM_DOCUMENT: &str = "sim/SWARM.md";
+
+/// The fields that only detcd's own swarm needs, in the sections that both documents describe.
+const SWARM_FIELDS: [&str; 17] = [
+    "damaged_members_max",
+    "extreme",
+    "false_reports_per_minute",
+    "inert_faults",
+    "intact_quorum_until_ms",
+    "lease_reuse",
+    "lost_reports_permille",
+    "minority_left_behind_permille",
+    "open_watches_max",
+    "pages_permille",
+    "pause_permille",
+    "realistic_values_permille",
+    "reset_permille",
+    "service_permille",
+    "short_deadlines_permille",
+    "short_runs_permille",
+    "startup_probes_permille",
+];
 
 /// The knobs that matter to an operator, besides those that real servers get.
 const OPERATORS_KNOBS: [&str; 9] = [
@@ -68,7 +90,18 @@ fn the_tables_are_those_of_the_code() {
     };
     let (common_knobs, internal_knobs) = KnobSpec::of(usual).fields().into_iter().partition(is_common);
     for (heading, rows) in [
-        ("## `[phases]`", rows(Phases::default().fields())),
+        ("## `[program]`", rows(ProgramSpec::default().fields())),
+        ("## `[real]`", rows(detcd_sim::scenario::RealSpec::default().fields())),
+        ("## `[[links]]`", rows(LinkSpec::default().fields())),
+        ("## `[clock]`", rows(ClockSpec::default().fields())),
+        ("## `[knobs]`", rows(common_knobs)),
+        ("### Kinds", kinds.iter().map(kind).collect()),
+        ("### Variants", kinds.iter().map(variants).collect()),
+        ("## `[expect]`", rows(Expect::default().fields())),
+    ] {
+        doc_tables::check(DOCUMENT, heading, &rows);
+    }
+    for (heading, rows) in [
         ("## `[server]`", rows(detcd_sim::scenario::ServerSpec::default().fields())),
         ("#### Layouts", Layout::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),
         ("### `[server.operator]`", rows(OperatorSpec::default().fields())),
@@ -76,26 +109,26 @@ fn the_tables_are_those_of_the_code() {
         ("#### Mistakes", Mistake::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),
         ("### `[server.overload]`", rows(OverloadSpec::default().fields())),
         ("#### Loads", Load::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),
-        ("## `[program]`", rows(ProgramSpec::default().fields())),
-        ("## `[real]`", rows(detcd_sim::scenario::RealSpec::default().fields())),
         ("## `[releases]`", rows(detcd_sim::scenario::ReleaseSpec::default().fields())),
         ("## `[archive]`", rows(detcd_sim::scenario::ArchiveSpec::default().fields())),
         ("## `[users]`", rows(UserSpec::default().fields())),
         ("## `[members]`", rows(MemberSpec::default().fields())),
-        ("## `[network]`", rows(NetworkSpec::default().fields())),
-        ("## `[[links]]`", rows(LinkSpec::default().fields())),
-        ("## `[disk]`", rows(DiskSpec::default().fields())),
-        ("## `[clock]`", rows(ClockSpec::default().fields())),
-        ("## `[knobs]`", rows(common_knobs)),
         ("## Internal knobs", rows(internal_knobs)),
-        ("## `[workload]`", rows(WorkloadSpec::default().fields())),
-        ("### `[workload.mix]`", rows(Mix::default().fields())),
-        ("### `[workload.locks]`", rows(LockSpec::default().fields())),
-        ("### Kinds", kinds.iter().map(kind).collect()),
-        ("### Variants", kinds.iter().map(variants).collect()),
-        ("## `[expect]`", rows(Expect::default().fields())),
     ] {
-        doc_tables::check(DOCUMENT, heading, &rows);
+        doc_tables::check(SWARM_DOCUMENT, heading, &rows);
+    }
+    for (heading, fields) in [
+        ("## `[phases]`", Phases::default().fields()),
+        ("## `[network]`", NetworkSpec::default().fields()),
+        ("## `[disk]`", DiskSpec::default().fields()),
+        ("## `[workload]`", WorkloadSpec::default().fields()),
+        ("### `[workload.mix]`", Mix::default().fields()),
+        ("### `[workload.locks]`", LockSpec::default().fields()),
+    ] {
+        let (swarm_fields, common_fields): (Vec<Field>, Vec<Field>) =
+            fields.into_iter().partition(|field| SWARM_FIELDS.contains(&field.name));
+        doc_tables::check(DOCUMENT, heading, &rows(common_fields));
+        doc_tables::check(SWARM_DOCUMENT, heading, &rows(swarm_fields));
     }
 }
 
