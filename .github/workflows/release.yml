@@ -19,13 +19,13 @@ jobs:
     # Programs that are linked on Debian 12 need only glibc 2.34.
     container: rust:1.100.1-bookworm
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Compare the tag with the version
         if: github.ref_type == 'tag'
         run: grep -xF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - uses: azure/setup-helm@v4
+      - uses: azure/setup-helm@v5
         with:
           version: ${{ env.HELM_VERSION }}
       - run: apt-get update && apt-get install -y --no-install-recommends dpkg-dev python3-venv zip
@@ -35,7 +35,7 @@ jobs:
         env:
           DEBFULLNAME: ${{ vars.DEBFULLNAME }}
           DEBEMAIL: ${{ vars.DEBEMAIL }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: target/files
@@ -51,15 +51,15 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: azure/setup-helm@v4
+      - uses: azure/setup-helm@v5
         with:
           version: ${{ env.HELM_VERSION }}
       # This installs the version in .python-version, which the wheel requires.
-      - uses: actions/setup-python@v6
-      - uses: actions/download-artifact@v5
+      - uses: actions/setup-python@v7
+      - uses: actions/download-artifact@v8
         with:
           name: release
           path: target/files
