@@ -348,7 +348,7 @@ section_clients() {
     heading "lints of these clients"
     etcd_go vet ./...
     local scripts=(tests/clients tests/clients/patroni tests/etcdctl/compare examples/mistakes examples/services
-        testbed/pytest-detcd tests/procedures packaging/wheel)
+        testbed/pytest-detcd tests/procedures packaging/wheel packaging/manual/build)
     $built/python/bin/ruff check --no-cache "${scripts[@]}"
     $built/python/bin/ruff format --no-cache --check "${scripts[@]}"
     cp examples/mistakes/libraries/stm.js $built/node
@@ -554,6 +554,15 @@ section_release() {
 section_docs() {
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --lib --examples \
         --bin zoo --bin config --bin leader --bin lock --bin services
+}
+
+# The manual's site with the rustdoc, and its links and anchors.
+section_manual() {
+    command -v mdbook >/dev/null || needs_conda mdbook=0.5.2
+    command -v lychee >/dev/null || needs_conda lychee=0.23.0
+    needs_commands python3
+    section_docs
+    PATH=$PATH:$PWD/target/ci/mdbook/bin:$PWD/target/ci/lychee/bin packaging/manual/build --rustdoc target/doc
 }
 
 # Nothing in the Rust API of the last release is broken. It reuses the dependencies that `lint` has checked.

@@ -19,6 +19,8 @@ inputs_of() {
             pathspecs=("${programs[@]}")
             ;;
         alerts | api | arm64 | macos | madsim | types) pathspecs=("${programs[@]}" packaging clippy.toml) ;;
+        # A page may link to any file.
+        manual) pathspecs=(.) ;;
         # These also run the commands of guides, or compare their figures.
         clients | recovery | deployment | thorough)
             pathspecs=(. ':!.github' ':!ARCHITECTURE.md' ':!CONTRIBUTING.md' ':!SECURITY.md')
