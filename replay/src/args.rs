@@ -55,7 +55,7 @@ pub enum Command {
     /// Find the latest fault, operation or message whose removal makes the run pass, and show where the runs diverge
     #[command(after_help = "Example:\n  detcd-replay diff target/failures/ignored-fsync-1.json")]
     Diff(DiffArgs),
-    /// Plot the probability of a failure against the time from which the run is reseeded, and find where it jumps
+    /// Find when a failure becomes likely: reseed the run at different times, and plot how often it still fails
     #[command(after_help = "Example:\n  detcd-replay bisect target/failures/ignored-fsync-1.json")]
     Bisect(BisectArgs),
 }
@@ -204,8 +204,8 @@ pub struct ReportArgs {
     /// HTML file to write; an existing file is overwritten only if it is an earlier report
     #[arg(long, value_name = "OUT")]
     pub html: PathBuf,
-    /// Keep the events from this time of the scenario on, up to --until and at most 300,000, instead of those around
-    /// the violation and the largest incidents
+    /// Show the events from this time of the scenario up to --until, at most 300,000 (default: the events around the
+    /// violation and the largest incidents)
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "from_ms")]
     pub since: Option<ScenarioTime>,
     /// Like --since, but in milliseconds from the start of the run, as in JSON
@@ -250,8 +250,8 @@ pub struct StateArgs {
     /// The run to inspect.
     #[command(flatten)]
     pub which: RunSelector,
-    /// Print the state at this time of the scenario, such as 3.4s, or -1s in the warm-up; that is at the end of its
-    /// millisecond
+    /// Print the state at this time of the scenario, such as 3.4s, or -1s in the warm-up. The state includes all events
+    /// of that millisecond
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "at_ms")]
     #[arg(required_unless_present = "at_ms")]
     pub at: Option<ScenarioTime>,

@@ -31,7 +31,8 @@ struct Cli {
     /// Maximum number of seconds to search for each bug in each scenario
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Scenario to simulate while searching (default: swarm, drills or archive, by the checkers that the bug expects)
+    /// Scenario to simulate while searching (default: swarm, drills or archive, depending on which checkers should
+    /// catch the bug)
     #[arg(long, value_name = "SCENARIO")]
     scenario: Option<String>,
     /// Plant only the bugs of scenarios/bugs, and search at the core level. --scenario and --patch imply this, unless

@@ -63,7 +63,7 @@ pub enum Command {
     /// Convert a recorded history to the format of another tool, and print it
     #[command(after_help = "Example:\n  detcd-sim export perfetto history.jsonl > trace.json")]
     Export(ExportArgs),
-    /// List each rule of the API contract with the checkers that judge it, and count what the checkers excuse
+    /// List each rule of the API contract with its checkers, and count the exceptions (excuses) that the checkers allow
     #[command(after_help = "Example:\n  detcd-sim contract swarm --runs 20")]
     Contract(ContractArgs),
     /// Count the runs that reach each coverage mark and that change each knob, to find what is rarely tested
@@ -118,7 +118,7 @@ pub struct SweepArgs {
     #[arg(value_name = "SCENARIO", required = true)]
     pub scenarios: Vec<String>,
     /// A field and its values, such as election_timeout_ms=500,1000 or nodes=3,5 or links.2.latency_us=1000,9000. If
-    /// repeated, the fields change together; a field with one value keeps it throughout
+    /// repeated, the nth variant takes the nth value of each field. A field with one value is constant
     #[arg(long, value_name = "FIELD=VALUES")]
     pub vary: Vec<String>,
     /// Run every combination of the values of --vary
@@ -265,8 +265,8 @@ pub struct RunArgs {
     /// Scenario names (see `detcd-sim list`) or paths of scenario .toml files (default: the core-level catalogue)
     #[arg(value_name = "SCENARIO")]
     pub scenarios: Vec<String>,
-    /// Set a field of the scenarios, such as nodes=5, election_timeout=500ms or faults.2.duration=3s. With server={},
-    /// whole servers run. May be repeated
+    /// Set a field of the scenarios, such as nodes=5, election_timeout=500ms or faults.2.duration=3s. Set server={} to
+    /// simulate whole servers. May be repeated
     #[arg(long, value_name = "FIELD=VALUE")]
     pub set: Vec<String>,
     /// Run only this seed

@@ -73,8 +73,8 @@ flags! {
         "Move values of 1 KiB or more to value files once the store takes this many bytes of memory. 0 means two \
          fifths of the memory limit; a negative value keeps new values in memory";
     "cpus", "0",
-        "Size the thread pools for this many CPUs. 0 means as many as the process may use. At most 8 count, and fewer \
-         with a memory limit below 2 GiB";
+        "Size the thread pools for this many CPUs. 0 means as many as the process may use. At most 8 are used, and \
+         fewer with a memory limit below 2 GiB";
 
     "initial-advertise-peer-urls", "http://localhost:2380",
         "Comma-separated list of this member's peer URLs to advertise to the rest of the cluster";
@@ -95,46 +95,52 @@ flags! {
     "discovery-srv-name", "", "Suffix of the service name in the SRV records of --discovery-srv";
     "discovery-endpoints", "",
         "Comma-separated list of endpoints of another cluster, in which the initial members find each other";
-    "discovery-token", "", "Name of the new cluster there. /_etcd/registry/TOKEN/_config/size must hold its size";
+    "discovery-token", "",
+        "Name of the new cluster in the discovery cluster, whose key /_etcd/registry/TOKEN/_config/size must hold the \
+         number of members";
     "discovery-dial-timeout", "2s", "Timeout of a connection to the discovery cluster";
-    "discovery-request-timeout", "5s", "Timeout of a round of requests to it";
-    "discovery-insecure-transport", "true", "Use no TLS for its endpoints without a scheme, unless a file is given";
+    "discovery-request-timeout", "5s", "Timeout of a round of requests to the discovery cluster";
+    "discovery-insecure-transport", "true",
+        "Use plaintext for discovery endpoints without a scheme, unless a discovery TLS flag is set";
     "discovery-insecure-skip-tls-verify", "false", "Accept any certificate of the discovery cluster";
-    "discovery-cacert", "", "Path to the PEM CA certificates that verify it";
-    "discovery-cert", "", "Path to the PEM client certificate for it";
-    "discovery-key", "", "Path to the private key of that certificate";
+    "discovery-cacert", "", "Path to the PEM CA certificates that verify the discovery cluster";
+    "discovery-cert", "", "Path to the PEM client certificate for the discovery cluster";
+    "discovery-key", "", "Path to the private key for --discovery-cert";
     "discovery-user", "", "User in the discovery cluster, as name or name:password";
     "discovery-password", "", "The password, if --discovery-user is only a name";
     "force-new-cluster", "false",
         "Force a new one-member cluster from this member's data, after the other members are permanently lost. Takes \
-         effect once, until the member is started without it";
+         effect only once; a start without the flag resets it";
     "auto-promote-learner", "false",
         "If this member is a learner, request its promotion to voter once it has caught up";
     "auto-replace", "false",
         "If this member's data is lost or beyond repair, rejoin the cluster under the same member ID. Needs another \
          member in --initial-cluster, and a quorum of the others";
     "auto-join", "false",
-        "If this member is not in its cluster, or starts after its removal, add it through the members in \
-         --initial-cluster, which need not list it. They need this flag, too, and then let any peer add a member";
+        "Add this member to its cluster if it is new or was removed. It asks the members in --initial-cluster, which \
+         need not list it. Those members also need this flag, which lets any peer add a member";
     "statefulset", "",
-        "NAMESPACE/NAME of the Kubernetes StatefulSet that states the cluster's size. The leader removes surplus pods, \
-         and founding needs all wanted ones. Requires --auto-join";
-    "kubernetes-api-url", "", "URL of the API for --statefulset. Defaults to the one that the kubelet gives every pod";
+        "NAMESPACE/NAME of the Kubernetes StatefulSet whose replicas set the cluster's size. Bootstrap waits for all \
+         its pods, and the leader removes the members of surplus pods. Requires --auto-join";
+    "kubernetes-api-url", "",
+        "URL of the Kubernetes API, for --statefulset. Defaults to the address in the pod's environment";
     "kubernetes-credentials-dir", "/var/run/secrets/kubernetes.io/serviceaccount",
         "Directory with the files token and ca.crt, for --statefulset";
     "hold-cluster-version", "false",
         "Keep the cluster version after an upgrade, so that it can be rolled back. `etcdctl downgrade cancel` \
          finalizes the upgrade";
     "leader-priority", "0",
-        "A leader transfers its leadership to a healthy voter with a higher priority. Any voter can still be \
-         elected. A number, or a list such as m1=2,m2=1, in which an unlisted member has 0";
+        "This member's priority as leader: a number, or a list such as m1=2,m2=1, in which an unlisted member has 0. A \
+         leader transfers its leadership to a healthy voter with a higher priority. Any voter can still be elected";
     "disconnect-when-stranded", "false",
-        "Close and refuse gRPC connections while this member cannot serve and a quorum can, so that clients move";
+        "Close and refuse gRPC connections while this member cannot serve but a quorum works, so that clients move to \
+         other members";
     "max-learners", "1", "Maximum number of learners in the cluster";
     "strict-reconfig-check", "true", "Reject membership changes that could cause quorum loss";
 
     "compress-values", "true",
-        "Compress cold values in memory, checkpoints and snapshots. If false, compressed ones are expanded at startup";
+        "Compress cold values in memory, checkpoints and snapshots. If false, compressed values are expanded at \
+         startup";
     "max-txn-ops", "128", "Maximum number of operations in a transaction";
     "max-request-bytes", "1572864", "Maximum client request size in bytes. Values above 32 MiB are treated as 32 MiB";
     "max-concurrent-streams", "4294967295",
@@ -147,8 +153,8 @@ flags! {
     "watch-progress-notify-interval", "10m", "Interval between progress notifications to watchers that request them";
     "enable-grpc-gateway", "true", "Enable the JSON-over-HTTP gateway to the gRPC API";
     "enable-console", "false",
-        "Serve the web console at /console/ on the client URLs, and keep its statistics from the start. \
-         Pages of other origins can then call the client port only if --cors names them";
+        "Serve the web console at /console/ on the client URLs, and collect its statistics from startup. Web pages of \
+         other origins can then call the client port only if --cors names them";
 
     "auto-compaction-mode", "periodic",
         "How to interpret --auto-compaction-retention: 'periodic' (by time) or 'revision' (by number of revisions)";
@@ -156,7 +162,8 @@ flags! {
         "MVCC history that auto-compaction keeps: hours or a duration such as 30m in periodic mode, a number of \
          revisions in revision mode. 0 disables auto-compaction";
     "compaction-batch-limit", "1000", "Maximum number of key versions examined in each compaction batch, at most 10000";
-    "compaction-sleep-interval", "10ms", "Pause between compaction batches. Under load, writes replace the batches";
+    "compaction-sleep-interval", "10ms",
+        "Pause between compaction batches. Under load, each put removes compacted records instead";
     "corrupt-check-time", "0s",
         "Interval between corruption checks, which compare a hash of all data across members. 0s disables them";
     "compact-hash-check-time", "1m",
@@ -221,8 +228,8 @@ flags! {
          keys";
     "auth-token-ttl", "300", "Time (in seconds) after its last use at which a simple token expires";
     "auth-passwords-dir", "",
-        "Directory with a password file for root and each declared user. The member enables authentication, and serves \
-         no client while it is off";
+        "Directory with a password file for root and each user in --auth-users-file. The member enables \
+         authentication, and serves no client while authentication is off";
     "auth-users-file", "", "YAML file that declares users and their key prefixes. Requires --auth-passwords-dir";
     "bcrypt-cost", "10",
         "Cost factor of bcrypt for hashing passwords, from 4 to 31. Each increment doubles the hashing time";
@@ -246,41 +253,42 @@ flags! {
     "distributed-tracing-service-name", "etcd", "The service.name of the spans";
     "distributed-tracing-instance-id", "", "The service.instance.id of the spans";
     "distributed-tracing-sampling-rate", "0",
-        "Number of traces per million requests that come without a trace context. Others are traced if their client \
-         samples them";
+        "Of every million requests without a trace context, trace this many. A request with a trace context is traced \
+         if its client samples it";
 
     "encryption-key-file", "",
         "Path to the master key that encrypts the WAL and checkpoints: 32 raw bytes, or one key per line in hex or \
          base64, the active one first. Changes take effect without a restart";
-    "encryption-key-command", "", "Shell command that prints the contents of such a key file, for example from a KMS";
+    "encryption-key-command", "",
+        "Shell command that prints keys in the format of --encryption-key-file, for example from a KMS";
     "encryption-key-command-interval", "1m0s",
         "Time between runs of --encryption-key-command. 0 runs it only at startup";
     "encryption-required", "false", "Refuse to start on plaintext data, which is not authenticated";
     "archive-url", "",
         "Where to back up continuously: s3://BUCKET/PREFIX or a directory. The endpoint and the credentials come from \
          AWS_* variables or the shared AWS files";
-    "archive-max-lag", "10s", "How far the archive may be behind while its store works";
+    "archive-max-lag", "10s", "How far the archive may lag behind the cluster while the object store is available";
     "archive-retention", "168h0m0s", "How long a revision stays restorable from the archive";
     "archive-buffer-bytes", "0",
-        "Memory for entries that are not archived yet. A longer outage of the store leaves a gap. 0 is 256 MiB, or an \
-         eighth of the memory limit if that is less";
+        "Memory for entries that are not archived yet. If an outage of the object store fills it, the archive gets a \
+         gap. 0 means 256 MiB, or an eighth of the memory limit if that is less";
     "restore-from", "",
-        "An archive or backup that the first member in --initial-cluster restores instead of bootstrapping an empty \
-         store. The others join it. It has no effect once the cluster exists";
+        "Bootstrap the cluster from this archive or backup. The first member in --initial-cluster restores it, and the \
+         others join. Has no effect once the cluster exists";
     "restore-to", "", "The revision or RFC 3339 time to restore, instead of the newest";
     "snap-db-interval", "0s",
         "Keep a copy of the store in etcd's format at member/snap/db, and renew it this often and at a clean stop";
     "standby-of", "",
-        "Comma-separated client URLs of an etcd or detcd cluster to follow. The first member in --initial-cluster \
-         seeds from it, and the others join. It has no effect once `detcd takeover` has promoted the cluster";
-    "standby-user", "", "A user of that cluster with the root role, as name:password";
+        "Comma-separated client URLs of an etcd or detcd cluster to follow, the source. The first member in \
+         --initial-cluster copies the source's data, and the others join. Has no effect after `detcd takeover`";
+    "standby-user", "", "A user of the source with the root role, as name:password";
     "standby-password", "", "The password, if --standby-user is only a name";
-    "standby-cacert", "", "Path to the PEM CA certificates that verify that cluster";
-    "standby-cert", "", "Path to the PEM client certificate for that cluster";
-    "standby-key", "", "Path to the private key of that certificate";
-    "standby-compare-interval", "5m0s", "Time between two comparisons of HashKV with that cluster";
+    "standby-cacert", "", "Path to the PEM CA certificates that verify the source";
+    "standby-cert", "", "Path to the PEM client certificate for the source";
+    "standby-key", "", "Path to the private key for --standby-cert";
+    "standby-compare-interval", "5m0s", "Time between comparisons of HashKV with the source";
     "takeover-listen-urls", "",
-        "Further client URLs to listen on from the takeover on, usually those of the etcd on this machine";
+        "Additional client URLs to listen on after a takeover, usually the URLs of the etcd on this machine";
     "record", "",
         "Directory in which to record every input of this member and a summary of its outputs, for debugging with \
          detcd-replay";

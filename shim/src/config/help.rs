@@ -83,7 +83,7 @@ pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
   --revision '', --time '', --bump-revision '0', --mark-compacted 'false'
     Which state to save, and with which revision. They work as for detcd restore.
   --compare ''
-    Print the revision at which the history parts from that of this backup or data directory, and the keys that differ.
+    Compare with this backup or data directory: print the revision at which they diverge, and the keys that differ.
   --list 'false'
     Only list the revisions of an archive, without reading its objects.
   --wal-dir ''
@@ -106,7 +106,7 @@ pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
   --prefix 'false', --glob 'false'
     The arguments are prefixes, or patterns in which * matches any bytes.
   --kubernetes-namespace 'false'
-    The arguments are names or keys of Kubernetes namespaces, and select those with all their objects.
+    Restore Kubernetes namespaces with all their objects. Each argument is a namespace's name or key.
   --revision '', --time ''
     Take the values from this revision or RFC 3339 time. The default is just before the last deletion of a key.
   --archive-url ''
@@ -128,7 +128,7 @@ pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
         name: "archive-now",
         arguments: "[flags]",
         about: "
-    Store a base in the running cluster's archive. Exits with status 0 once all writes up to now can be restored.",
+    Store a base (a snapshot) in the cluster's archive. Exits with status 0 once all earlier writes can be restored.",
         flags: "
   --timeout '10m0s'
     How long to wait for the base.
@@ -165,14 +165,14 @@ pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
         name: "migrate",
         arguments: "--save FILE | --undo [DIR...] [flags]",
         about: "
-    Stop the writes of etcd or detcd, save a backup with all of them, and print the next steps. Or undo that.",
+    Stop writes to an etcd or detcd cluster, save a complete backup, and print the next steps. --undo resumes writes.",
         flags: "
   --save ''
     Stop the writes, and write the backup to this file.
   --undo 'false'
-    Let the old cluster accept writes again, unless one of the given data directories of new members has newer ones.
+    Let the old cluster accept writes again. Refuses if a DIR, the data directory of a new member, has newer writes.
   --encryption-key-file '', --encryption-key-command ''
-    The keys of those directories.
+    The encryption keys of each DIR.
 ",
         member_flags: &[],
         is_client: true,
@@ -182,7 +182,7 @@ pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
         name: "reconcile",
         arguments: "[flags]",
         about: "
-    Remove the members that are not listed, and create users. It retries, and changes nothing if it is repeated.",
+    Remove the members that --keep-peer-urls does not list, and create users. It retries, and is idempotent.",
         flags: "
   --keep-peer-urls ''
     Remove each member that has none of these comma-separated peer URLs.
@@ -191,7 +191,7 @@ pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
   --ensure-user ''
     NAME:PASSWORD_FILE. Create this user or set its password, and give it a role of the same name. May be repeated.
   --grant ''
-    NAME:read|write|readwrite:PREFIX. That role gets exactly the permissions that these flags give it.
+    NAME:read|write|readwrite:PREFIX. The role NAME gets exactly the permissions of its --grant flags.
   --timeout '5m0s'
     How long to retry.
 ",
@@ -208,7 +208,7 @@ pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
   --client ''
     Also verify this PEM certificate chain as a client's. May be repeated.
   --peer ''
-    Also verify this PEM certificate chain as that of a connecting peer. May be repeated.
+    Also verify this PEM certificate chain as a connecting peer's. May be repeated.
   Any flag of a member
     See detcd --help. Pass the flags or environment variables with which the member will start.
 ",

@@ -71,10 +71,11 @@ struct RealArgs {
     /// Run this many clusters side by side. They share the CPUs, which shows in their latencies
     #[arg(long, short, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,
-    /// Set aside the violations that match a pattern in this TOML file of lines such as `name = "part of a message"`
+    /// Treat violations as known if they match a pattern in this TOML file. Each line has the form
+    /// `name = "part of a message"`
     #[arg(long, value_name = "FILE")]
     known: Option<PathBuf>,
-    /// Instead of running a scenario, reduce the failed run in this directory to few steps, by running it again
+    /// Instead of running a scenario, rerun the failed run in this directory to reduce it to a few steps
     #[arg(long, value_name = "DIR", conflicts_with_all = ["scenario", "seed", "seeds", "keep", "html", "out"])]
     shrink: Option<PathBuf>,
     /// Keep the members' data on the host's disk. `[disk]` and disk faults, which need FUSE, are then left out
@@ -93,7 +94,7 @@ struct RealArgs {
     /// Print one line of JSON for each run
     #[arg(long)]
     json: bool,
-    /// Exit with status 4 if a run is inconclusive. This command always does; the flag is the same as for the others
+    /// Has no effect: this command always exits with status 4 if a run is inconclusive
     #[arg(long = "deny-inconclusive")]
     _deny_inconclusive: bool,
     /// Further flags for every member

@@ -30,7 +30,7 @@ pub enum Phase {
     Steady,
     /// Find the highest rate at which `steady` stays under `--p99-ms`. Later phases use that rate.
     Search,
-    /// Run `steady` alone, and with a lease of 5 s beside `--readers` greedy clients in another process.
+    /// Run `steady` twice: alone, and then with a lease of 5 s while `--readers` greedy clients flood the cluster.
     Flood,
     /// Measure the throughput of 64 closed-loop writers before, during and after a physical compaction.
     Compact,
@@ -104,7 +104,7 @@ pub struct KubeOptions {
     /// Duration of each timed measurement.
     #[arg(long, default_value_t = 10.0, value_parser = positive_seconds)]
     seconds: f64,
-    /// Number of measurements of which `list`, `old-list`, `steady`, `search` and `flood` take the median.
+    /// Number of measurements in `list`, `old-list`, `steady`, `search` and `flood`. The median is reported.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
     pub(super) rounds: u32,
     /// Updates per second, and the rate at which `search` begins.
@@ -119,7 +119,8 @@ pub struct KubeOptions {
     /// Seconds between compactions in `steady`, `search` and `flood`. Each keeps the history of one interval.
     #[arg(long, value_parser = positive_seconds)]
     pub(super) compact_every: Option<f64>,
-    /// A rate is sustained if nothing fails and the p99 latency of writes and of events is below this.
+    /// Latency limit in milliseconds. A rate counts as sustained if nothing fails, and the p99 latency of writes and of
+    /// events is below this limit.
     #[arg(long, default_value_t = 50, value_parser = value_parser!(u32).range(1..))]
     pub(super) p99_ms: u32,
     /// Number of greedy clients in `flood`.

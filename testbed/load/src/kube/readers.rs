@@ -52,7 +52,7 @@ pub struct Flood {
     /// What each of the `--readers` clients asks for in `flood`.
     #[arg(long, value_enum, default_value_t)]
     flood_with: Kind,
-    /// Calls per second of all those clients together, whether or not earlier ones were answered.
+    /// Total calls per second of the greedy clients, whether or not earlier calls were answered.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     flood_rate: Option<u32>,
 }

@@ -46,8 +46,8 @@ pub(super) struct ServeArgs {
     /// Run the command on a new cluster for each seed from A (inclusive) to B (exclusive), until it fails
     #[arg(long, value_name = "A..B", value_parser = parse_seeds, requires = "command")]
     pub seeds: Option<SeedRange>,
-    /// For short tests: run the command without faults, and then once for each of its calls and each fault that fits
-    /// it. These faults replace the scenario's faults and steps
+    /// For short tests: run the command without faults, then rerun it once for each combination of a call and an
+    /// applicable fault. These faults replace the scenario's faults and steps
     #[arg(long, value_name = "KINDS", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
     #[arg(value_parser = call_faults::KINDS.map(FaultKind::name), ignore_case = true, requires = "command")]
     #[arg(conflicts_with_all = ["only", "faults_for"])]
@@ -55,14 +55,15 @@ pub(super) struct ServeArgs {
     /// Stop --each-call after this many reruns of a seed. Each sort of call is tried once before any is tried again
     #[arg(long, value_name = "N", requires = "each_call", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_runs: Option<u32>,
-    /// Inject only these faults, such as lost-reply@put:3, crash@3412ms or steps, and do not shrink. A failure prints
-    /// them
+    /// Inject only these faults, such as lost-reply@put:3, crash@3412ms or steps, and do not shrink. A failed run
+    /// prints the value that repeats it
     #[arg(long, value_name = "FAULTS")]
     pub only: Option<Selection>,
     /// How long the scenario injects faults, such as 90s, or `forever`, which is a day (default: its faults_ms)
     #[arg(long, value_name = "TIME", value_parser = parse_fault_time)]
     pub faults_for: Option<Duration>,
-    /// Let the scenario's faults wait out a TTL instead of revoking the lease, for a program that relies on its clock
+    /// Make faults wait for a lease's TTL instead of revoking the lease early. Use this if your program times its
+    /// leases with its own clock
     #[arg(long, conflicts_with = "each_call")]
     pub real_ttl: bool,
     /// Stop a command that still runs after this long, report it as hanging, and exit with 124
@@ -92,15 +93,16 @@ pub(super) struct ServeArgs {
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..1 << 30))]
     #[arg(help_heading = "Cluster")]
     pub max_request_bytes: Option<u32>,
-    /// Serve TLS. DETCD_CACERT is the CA's file, and with `mutual`, DETCD_CERT and DETCD_KEY are the client's
+    /// Serve TLS. DETCD_CACERT names the CA file. With `mutual`, DETCD_CERT and DETCD_KEY name the client's certificate
+    /// and key
     #[arg(long, value_name = "MODE", num_args = 0..=1, require_equals = true, default_missing_value = "server")]
     #[arg(ignore_case = true, help_heading = "Cluster")]
     pub tls: Option<Tls>,
-    /// Enable authentication, and add a user who may read and write the keys with PREFIX (default: all). DETCD_USER has
-    /// the first. Unless it is given, root has the password `root`
+    /// Enable authentication, and add a user who may read and write the keys with PREFIX (default: all). DETCD_USER is
+    /// set to the first user. The password of root is `root`, unless you add root yourself
     #[arg(long, value_name = "NAME:PASSWORD[:PREFIX]", help_heading = "Cluster")]
     pub user: Vec<User>,
-    /// Do not set ETCDCTL_ENDPOINTS and the like, beside which etcdctl refuses flags such as --endpoints
+    /// Do not set the ETCDCTL_ variables. etcdctl refuses a flag such as --endpoints if its variable is also set
     #[arg(long, help_heading = "Cluster")]
     pub no_etcdctl_env: bool,
     /// Do not print faults as they start and end, nor the reruns that pass
@@ -124,8 +126,8 @@ pub(super) struct ServeArgs {
     /// For test frameworks: request each run on stdout, and read its result from stdin. COMMAND is only displayed
     #[arg(long, requires = "command", help_heading = "Output")]
     pub driven: bool,
-    /// Program to run with ETCD_ENDPOINTS, ETCDCTL_ENDPOINTS, DETCD_CONTROL and DETCD_SEED set. Without one, these are
-    /// printed, and the cluster serves until Ctrl-C
+    /// Program to run with ETCD_ENDPOINTS, ETCDCTL_ENDPOINTS, DETCD_CONTROL and DETCD_SEED set. Without a program, the
+    /// variables are printed, and the cluster serves until Ctrl-C
     #[arg(last = true)]
     pub command: Vec<OsString>,
 }
@@ -159,7 +161,7 @@ fn parse_ready_url(text: &str) -> Result<Uri, String> {
 pub(super) enum Tls {
     /// Only the members have certificates
     Server,
-    /// Clients need one, too
+    /// Clients need a certificate, too
     Mutual,
 }
 
