@@ -23,6 +23,8 @@ GB = 10**9
 HOT_OBJECTS = 10_000
 LISTED_PAGES = 100
 SLOW_TIMEOUT_S = 900
+# The writer pauses while the joiner is probed.
+PROBE_TIMEOUT_S = 0.1
 FLAGS = ["--quota-backend-bytes=1000000000000"]
 
 
@@ -145,9 +147,10 @@ def join(options: Options, stack: contextlib.ExitStack, folder: Path) -> None:
             report = json.loads(run_slow(*writes))
             assert all(member.process.poll() is None for member in cluster.members), "a member has exited"
             try:
-                rounds.append((report, cluster.call("kv/range", {"key": encode("none")}, cluster.urls[2])))
+                with cluster.open(cluster.urls[2], "/v3/kv/range", {"key": encode("none")}, PROBE_TIMEOUT_S):
+                    rounds.append((report, True))
             except FAILURES:
-                rounds.append((report, None))
+                rounds.append((report, False))
 
     measured("join, leader", leader, lambda: measured("join, joiner", joiner, write_until_joined))
     print(*(report for report, _ in rounds), sep="\n")

@@ -174,7 +174,7 @@ fn a_sole_member_reads_the_values_for_few_writes_at_once() {
     cluster.run_ms(1);
     assert!((8..12).contains(&cluster.withheld[leader].len()), "{}", cluster.withheld[leader].len());
     cluster.held[leader] = false;
-    cluster.release(leader, usize::MAX);
+    cluster.release(leader, cluster.withheld[leader].len());
     cluster.run_ms(1_000);
     assert!(calls.iter().all(|call| has_succeeded(cluster.answers.remove(call))));
 }

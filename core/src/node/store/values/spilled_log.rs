@@ -105,8 +105,11 @@ impl SpilledLog {
     /// Takes a file that has become durable, drops the pieces up to the index `needed` or all if there is none, and
     /// reads those that followers wait for.
     pub(crate) fn advance(&mut self, log: &mut Log, needed: Option<LogIndex>, out: &mut Outputs) {
-        let is_denied = self.file.as_ref().is_some_and(|file| file.denied_bytes().is_some());
-        let (Some(needed), false) = (needed, is_denied || lacks_space(log)) else { return self.clear(log) };
+        let (Some(needed), false) = (needed, lacks_space(log)) else { return self.clear(log) };
+        if self.file.as_ref().is_some_and(|file| file.denied_bytes().is_some()) {
+            // That file stays, so that it is not built again in each step.
+            log.consensus.release_spilled(LogIndex(u64::MAX));
+        }
         if let Some(file) = self.file.take_if(|file| file.is_durable()) {
             out.mark(Mark::LogSpilled);
             let (base, pieces) = std::mem::take(&mut self.written);
