@@ -155,6 +155,8 @@ excuses! {
     Skips AlarmChangedBack = "alarms: changed back",
     /// A leader need not append a write during a possible leadership transfer, or once its removal was requested.
     Skips AppendDuringTransfer = "requests: transfer",
+    /// A sole voter need not append a write while it reads from a value file.
+    Skips AppendAfterValueRead = "requests: value read",
     /// A write may succeed beyond the quota during a sweep, or if the store has shrunk while it was pending.
     Skips QuotaWhileShrinking = "responses: shrinking store",
     /// A member of the previous release does not show the reads that it executes, so only `serializability` judges

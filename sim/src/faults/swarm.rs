@@ -231,11 +231,11 @@ pub(crate) fn small_followers(draw: u64) -> FaultSpec {
     FaultSpec { place: FaultTarget::all_of(Group::Follower), ..template(FaultKind::MemoryLimit, draw) }
 }
 
-/// Draws the faults in value files. Values rot only if `keeps_copies`: no other fault takes a member's data.
-pub(crate) fn of_value_files(draw: u64, keeps_copies: bool) -> impl Iterator<Item = FaultSpec> {
-    let rot = FaultSpec { per_minute: Some(Span::new(10, 120)), ..template(FaultKind::RotValue, nth(draw, 0)) };
+/// Draws the faults in value files. Values rot only if there is a rate for it.
+pub(crate) fn of_value_files(draw: u64, rot_per_minute: Option<Span>) -> impl Iterator<Item = FaultSpec> {
+    let rot = |rate| FaultSpec { per_minute: Some(rate), ..template(FaultKind::RotValue, nth(draw, 0)) };
     let read_errors = permille(nth(draw, 1), 400).then(|| template(FaultKind::ReadError, nth(draw, 2)));
-    keeps_copies.then_some(rot).into_iter().chain(read_errors)
+    rot_per_minute.map(rot).into_iter().chain(read_errors)
 }
 
 /// Draws the template of key changes, from rare to so frequent that they overlap.

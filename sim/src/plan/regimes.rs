@@ -161,6 +161,21 @@ impl Regime {
     }
 }
 
+/// Moves every value to disk at once, where many transactions need it. Values may rot, because no other fault takes a
+/// member's data.
+pub(super) fn concentrate_on_value_files(scenario: &mut Scenario) {
+    let knobs = scenario.knobs.get_or_insert_default();
+    knobs.value_budget_bytes = Some(Span::fixed(0));
+    knobs.value_file_value_bytes_min = Some(Span::fixed(1));
+    knobs.value_file_bytes = Some(Span::new(128, 1 << 10));
+    let load = scenario.workload.get_or_insert_default();
+    load.keys = Span::new(10, 40);
+    load.value_bytes = Span::new(30, 300);
+    load.mix.multi_txn = 30;
+    load.mix.nested_txn = 30;
+    scenario.faults.get_or_insert_default().retain(|fault| fault.kind.damage().is_none());
+}
+
 fn contend_for_one_lock(load: &mut WorkloadSpec) {
     load.ops_per_second = Span::new(load.ops_per_second.min.div_ceil(2), load.ops_per_second.max.div_ceil(2));
     load.locks = Some(LockSpec {

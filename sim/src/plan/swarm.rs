@@ -3,7 +3,7 @@
 //! The draws favour three or four members and a light, bursty load, because those reach the most rare branches per CPU
 //! second. Five members cost more than twice as much.
 
-use super::regimes::Regime;
+use super::regimes::{Regime, concentrate_on_value_files};
 use super::short_runs::ShortRun;
 use crate::faults::swarm::{self as swarm_faults, one_of};
 use crate::prng::{Choice, Prng, below, nth, permille};
@@ -70,7 +70,7 @@ impl Scenario {
                 settled.shorten(short_run, Regime::draw(prng, focus), focus, self);
             }
             if self.faults.is_none() && !matches!(focus, Focus::FullDisks | Focus::LongPartition) {
-                settled.add_value_faults(prng.choose(Choice::SwarmDisks, [2]));
+                settled.add_value_faults(prng.choose(Choice::SwarmDisks, [2]), self);
             }
         }
         if let Some(operator) = settled.server.as_mut().and_then(|server| server.operator.as_mut())
@@ -89,14 +89,21 @@ impl Scenario {
         settled
     }
 
-    /// Adds faults in value files to most of the runs that have such files.
-    fn add_value_faults(&mut self, draw: u64) {
+    /// Adds faults in value files to most runs that have such files, and lets some of those concentrate on them.
+    fn add_value_faults(&mut self, draw: u64, written: &Scenario) {
         let has_budget = self.knobs.as_ref().is_some_and(|knobs| knobs.value_budget_bytes.is_some());
-        if has_budget && self.releases.is_none() && permille(draw, 700) {
-            let faults = self.faults.get_or_insert_default();
-            let keeps_copies = self.members.is_none() && faults.iter().all(|fault| fault.kind.damage().is_none());
-            faults.extend(swarm_faults::of_value_files(nth(draw, 0), keeps_copies));
+        if !has_budget || self.releases.is_some() || !permille(draw, 700) {
+            return;
         }
+        let is_drawn = written.knobs.is_none() && written.workload.is_none();
+        let concentrates = is_drawn && self.members.is_none() && permille(nth(draw, 1), 600);
+        if concentrates {
+            concentrate_on_value_files(self);
+        }
+        let faults = self.faults.get_or_insert_default();
+        let keeps_copies = self.members.is_none() && faults.iter().all(|fault| fault.kind.damage().is_none());
+        let rot_per_minute = if concentrates { Span::new(300, 900) } else { Span::new(10, 120) };
+        faults.extend(swarm_faults::of_value_files(nth(draw, 0), keeps_copies.then_some(rot_per_minute)));
     }
 
     /// Turns the run that the swarm has drawn for `written` into a short one.

@@ -1,13 +1,14 @@
 //! The rule of `requests` for the writes that arrive at a leader.
 //!
 //! A leader may hold a write back while earlier entries are in flight. Once it has applied its whole log, it appends
-//! the write or refuses it, unless it is handing over its leadership.
+//! the write or refuses it, unless it is handing over its leadership. A sole voter may first read values from disk.
 
-use detcd_core::types::{CallId, LogIndex};
-use detcd_core::{Mark, Note};
+use detcd_core::types::{CallId, DiskOp, LogIndex};
+use detcd_core::{DiskAction, Effect, Mark, Note};
 
 use super::{Cause, Path, Step};
 use crate::check::{Excuse, Excuses, Finding, Source};
+use crate::disk::is_value_file;
 
 #[derive(Debug, Default)]
 pub(super) struct Appends {
@@ -16,6 +17,8 @@ pub(super) struct Appends {
     last: LogIndex,
     /// Whether a transfer may have begun since the log last grew. No entry is appended during one.
     pub may_transfer: bool,
+    /// The outstanding reads from value files that the member has issued as the only voter.
+    pub value_reads: Vec<DiskOp>,
 }
 
 impl Appends {
@@ -26,6 +29,12 @@ impl Appends {
         wants_transfer: impl Fn() -> bool,
         excuses: &mut Excuses,
     ) -> Result<(), Finding> {
+        if step.voters.len() == 1 {
+            self.value_reads.extend(step.out.effects.iter().filter_map(|effect| match effect {
+                Effect::Disk { op, action: DiskAction::Read { file, .. } } if is_value_file(file) => Some(*op),
+                _ => None,
+            }));
+        }
         if !step.is_leader() {
             self.waiting.clear();
             return Ok(());
@@ -45,7 +54,9 @@ impl Appends {
         let is_canceled = |call: CallId| matches!(step.cause, Cause::Cancel(canceled) if canceled == call);
         self.waiting.retain(|call| !is_canceled(*call) && step.answers().all(|(answered, _)| answered != *call));
         let is_idle = step.status.applied == self.last && step.wakeup > step.now && !step.is_transition;
-        if is_idle && !self.waiting.is_empty() {
+        if is_idle && !self.waiting.is_empty() && !self.value_reads.is_empty() {
+            excuses.count(Excuse::AppendAfterValueRead);
+        } else if is_idle && !self.waiting.is_empty() {
             if !self.may_transfer && step.stop.is_none() && !wants_transfer() {
                 return Err(finding!("does not append a write").although(Source::State, "it has applied its whole log"));
             }

@@ -180,7 +180,8 @@ impl Incarnation {
     /// Records the input that the member is about to process.
     fn record_input(&mut self, member: &MemberModel, step: &StepInput<'_>) {
         let &StepInput { now, input, frame, view, .. } = step;
-        if let Input::DiskDone { result, .. } = input {
+        if let Input::DiskDone { op, result } = input {
+            self.appends.value_reads.retain(|read| read != op);
             self.timers.complete_disk_action(result.is_ok());
         }
         if let Input::CallBy { caller: Caller::Token(_), .. }
