@@ -13,6 +13,7 @@ mod election;
 mod invariants;
 mod log_cache;
 mod outbox;
+mod probes;
 mod proposing;
 mod repair;
 mod sending;
@@ -33,6 +34,7 @@ use self::directories::Directories;
 use self::election::ElectionTimeouts;
 use self::log_cache::LogCache;
 use self::outbox::{InFlight, Outbox};
+use self::probes::Probes;
 use self::repair::Repair;
 use self::sending::EncodedEntries;
 use self::suspicion::Suspicion;
@@ -158,6 +160,7 @@ pub(crate) struct Consensus {
     outgoing: Vec<Outgoing>,
     /// A cache of recently encoded entries.
     encoded: EncodedEntries,
+    probes: Probes,
     /// A snapshot that is not durable yet. raft-rs must not be called until it is.
     installing: Option<(raft::Ready, SnapshotMeta, Vec<Outgoing>)>,
     last_ready: u64,
@@ -203,6 +206,7 @@ impl Consensus {
             outbox: Outbox::new(hard_state, last),
             outgoing: Vec::new(),
             encoded: EncodedEntries::default(),
+            probes: Probes::default(),
             installing: None,
             last_ready: 0,
             repair: Repair::of(start.lost_until),
@@ -381,6 +385,7 @@ impl Consensus {
     /// Advances Raft's clock by one heartbeat interval. Does nothing while the member must not campaign, or while its
     /// election timer is paused for a slow disk.
     pub(crate) fn tick(&mut self) {
+        self.probes.tick();
         if self.is_clock_stopped() {
             return;
         }
@@ -500,6 +505,7 @@ impl Consensus {
     /// Reports to raft-rs that the connection to `peer` was lost.
     pub(crate) fn unreachable(&mut self, peer: NodeId) {
         if self.installing.is_none() && self.is_leader() {
+            self.probes.forget(peer);
             self.raw.report_unreachable(peer.0);
             self.fix_election_timeout();
         }

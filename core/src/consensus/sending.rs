@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use raft::ProgressState;
 use raft::eraftpb::{self, MessageType};
 
 use super::{Consensus, Outgoing, convert, wire};
@@ -97,9 +98,21 @@ impl Consensus {
     pub(super) fn frames(&mut self, mut messages: Vec<eraftpb::Message>) -> Vec<Outgoing> {
         messages.iter_mut().for_each(|message| self.add_priority(message));
         let mut encoded = std::mem::take(&mut self.encoded);
-        let frames = messages.iter().filter_map(|message| self.frame(message, &mut encoded)).collect();
+        let frames = messages.iter().filter_map(|message| self.paced_frame(message, &mut encoded)).collect();
         self.encoded = encoded;
         frames
+    }
+
+    /// Like [`Consensus::frame`], but also drops a large probe that is repeated too soon.
+    fn paced_frame(&mut self, message: &eraftpb::Message, encoded: &mut EncodedEntries) -> Option<Outgoing> {
+        let is_probed = || self.raw.raft.prs().get(message.to).is_some_and(|it| it.state == ProgressState::Probe);
+        if message.entries.is_empty() || !is_probed() {
+            return self.frame(message, encoded);
+        }
+        if self.probes.is_early(message) {
+            return None;
+        }
+        self.frame(message, encoded).inspect(|outgoing| self.probes.sent(message, outgoing.frame.len()))
     }
 
     /// Encodes one message. Returns `None`, as if the message were lost, if some of its entries are no longer in the

@@ -1,8 +1,11 @@
 //! Tests that background work keeps up, and that nothing is held without limit (contract, section 1, "Overload").
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op, watch_request::RequestUnion};
-use detcd_core::testing::cluster::Cluster;
+use detcd_core::testing::cluster::{Cluster, id};
 use detcd_core::types::StreamId;
 use detcd_core::{Input, Mark, MemoryUse, NodeConfig, StreamOp};
 
@@ -139,4 +142,31 @@ fn a_stalled_snapshot_releases_its_view_under_the_memory_alarm_even_without_a_co
         cluster.run_ms(15_000);
         assert_eq!(!cluster.discarded[leader].is_empty(), is_released, "at {used_percent} %");
     }
+}
+
+#[test]
+fn a_burst_of_heartbeat_responses_repeats_no_large_probe() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    cluster.kill(follower);
+    cluster.ask(leader, put("k", &"v".repeat(200_000))).unwrap();
+    cluster.input(leader, Input::Link { peer: id(follower), up: false });
+    cluster.run_ms(100);
+    let appends = Rc::new(Cell::new(0));
+    let counter = appends.clone();
+    cluster.filter(move |kind| {
+        counter.set(counter.get() + usize::from(kind == "append"));
+        match kind {
+            "append" => 0,
+            "heartbeat-reply" => 20,
+            _ => 1,
+        }
+    });
+    cluster.open(follower);
+    cluster.run_ms(1_000);
+    assert!((1..=5).contains(&appends.get()), "{} probes", appends.get());
+    cluster.filter(|_| 1);
+    cluster.run_ms(4_000);
+    assert_eq!(cluster.node(follower).view().revision(), cluster.node(leader).view().revision());
 }
