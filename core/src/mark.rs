@@ -253,6 +253,8 @@ marks! {
         LogSpilled = "values: the log for a snapshot was written",
         /// It read such entries, to send them.
         SpilledLogRead = "values: the log for a snapshot was read",
+        /// It dropped such entries, because its disk was full or a read had failed.
+        SpilledLogDropped = "values: the log for a snapshot was dropped",
         /// A value was found to be damaged.
         ValueDamaged = "values: damage was found",
         /// A damaged value was replaced by a peer's.

@@ -102,8 +102,8 @@ impl Consensus {
     }
 
     /// Frees the pieces that have been sent, and returns the last indexes of those to read. A follower with many
-    /// messages in flight gets another only if `is_tick`, which ends the wait for lost ones.
-    pub(crate) fn pieces_to_read(&mut self, is_tick: bool) -> Vec<LogIndex> {
+    /// messages in flight gets another only if it `is_stalled`, because those may all be lost.
+    pub(crate) fn pieces_to_read(&mut self, is_stalled: bool) -> Vec<LogIndex> {
         // A message that is not encoded yet may need a piece.
         if !self.is_leader() || self.has_work() {
             return Vec::new();
@@ -112,7 +112,7 @@ impl Consensus {
         let loaded = &mut self.raw.mut_store().spilled.loaded;
         loaded.retain(|last, _| readers.values().any(|(piece, _)| piece == last));
         let is_due = |(piece, in_flight): &(LogIndex, usize)| {
-            !loaded.contains_key(piece) && (is_tick || *in_flight < MESSAGES_IN_FLIGHT_MAX)
+            !loaded.contains_key(piece) && (is_stalled || *in_flight < MESSAGES_IN_FLIGHT_MAX)
         };
         readers.into_values().filter(is_due).map(|(piece, _)| piece).collect()
     }

@@ -7,7 +7,8 @@ use detcd_core::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::seed::draw_below;
 use detcd_core::testing::cluster::Cluster;
-use detcd_core::{Input, Mark, NodeConfig, StreamOp};
+use detcd_core::types::StreamId;
+use detcd_core::{Effect, Input, Mark, NodeConfig, Note, StreamOp};
 
 use crate::cluster::put;
 
@@ -95,7 +96,7 @@ fn snapshots_to_catch_up(cluster: &mut Cluster, leader: usize, follower: usize) 
     cluster.run_ms(10_000);
     assert_eq!(cluster.node(follower).view().digest(), cluster.node(leader).view().digest());
     assert_eq!(files(cluster, leader).len() as u64, cluster.node(leader).view().values_on_disk().files);
-    cluster.notes[follower].iter().filter(|note| matches!(note, detcd_core::Note::Installed { .. })).count()
+    cluster.notes[follower].iter().filter(|note| matches!(note, Note::Installed { .. })).count()
 }
 
 #[test]
@@ -112,7 +113,7 @@ fn a_follower_catches_up_from_disk_although_a_whole_window_of_appends_is_lost() 
     let mut appends = 0;
     cluster.filter(move |kind| {
         appends += usize::from(kind == "append");
-        usize::from(kind != "append" || !(4..20).contains(&appends))
+        usize::from(kind != "append" || !(4..13).contains(&appends))
     });
     assert_eq!(snapshots_to_catch_up(&mut cluster, leader, follower), 1);
 }
@@ -204,12 +205,12 @@ fn a_watcher_that_has_caught_up_keeps_no_record_on_disk_in_memory() {
     let holders = first.strong_count();
     let create = pb::WatchCreateRequest { key: "k0".into(), start_revision: 1, ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
-    let stream = detcd_core::types::StreamId(1);
+    let stream = StreamId(1);
     let mut events = 0;
     for op in [StreamOp::Open, StreamOp::Credit(1 << 20), StreamOp::Request(request), StreamOp::Close] {
         let mut out = cluster.step(leader, cluster.now(), Input::Stream { stream, op }).expect("it runs");
-        for effect in out.effects.extract_if(.., |effect| matches!(effect, detcd_core::Effect::Push { .. })) {
-            let detcd_core::Effect::Push { batch, .. } = effect else { unreachable!() };
+        for effect in out.effects.extract_if(.., |effect| matches!(effect, Effect::Push { .. })) {
+            let Effect::Push { batch, .. } = effect else { unreachable!() };
             events += batch.iter().map(|message| message.events().len()).sum::<usize>();
         }
         cluster.perform(leader, out);

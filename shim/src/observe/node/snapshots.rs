@@ -115,6 +115,13 @@ impl SnapshotObserver {
                 "next-step" = "free disk space, or delete keys and run `etcdctl compact`",
                 "failed to save snapshot to disk"
             ),
+            Note::Mark(mark) if mark == Mark::SpilledLogDropped.text() => limited!(
+                1,
+                warn,
+                reason = "this member's disk is full, or has returned damaged data",
+                "next-step" = "check this member's disk; the follower will need another snapshot",
+                "dropped the log that was kept for a snapshot"
+            ),
             _ => {}
         }
     }

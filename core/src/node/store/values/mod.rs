@@ -98,9 +98,11 @@ impl Store {
 
     /// Continues all work on value files. Called in every step, after apply.
     pub(crate) fn advance_values(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
-        if ctx.config.value_budget_bytes.is_none()
-            && !self.state.as_view().has_value_files()
+        if !self.state.as_view().has_value_files()
+            && self.values.placer.file.is_none()
             && self.values.collection.is_idle()
+            && !self.values.repair.has_found()
+            && values::due(&ctx.config, &self.state.as_view().store, 0).is_none()
         {
             return;
         }

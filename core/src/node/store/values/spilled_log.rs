@@ -30,11 +30,34 @@ pub(crate) struct SpilledLog {
     bytes: u64,
     /// The pieces that are being read.
     reading: BTreeSet<LogIndex>,
-    /// The tick at which reads were last issued.
-    tick: u64,
+    stall: Stall,
     pub(super) file: Option<NewFile>,
     /// The position before that file's first piece, and the last index and the term of each of its pieces.
     written: ((LogIndex, Term), Vec<(LogIndex, Term)>),
+}
+
+/// Detects a follower that acknowledges nothing.
+#[derive(Default)]
+struct Stall {
+    needed: LogIndex,
+    /// The tick of its last progress or of the last report, and the number of ticks until the next report.
+    since_tick: u64,
+    wait_ticks: u64,
+}
+
+impl Stall {
+    /// Returns true after an election timeout without progress. The wait then doubles, because the link may be slow.
+    fn is_due(&mut self, log: &Log, needed: LogIndex) -> bool {
+        if needed != self.needed {
+            *self = Stall { needed, since_tick: log.ticks, wait_ticks: log.consensus.election_ticks() };
+        }
+        let is_due = log.ticks - self.since_tick >= self.wait_ticks;
+        if is_due {
+            self.since_tick = log.ticks;
+            self.wait_ticks *= 2;
+        }
+        is_due
+    }
 }
 
 /// Adds a piece to a file, as the value of a record at the piece's last index.
@@ -105,8 +128,15 @@ impl SpilledLog {
     /// Takes a file that has become durable, drops the pieces up to the index `needed` or all if there is none, and
     /// reads those that followers wait for.
     pub(crate) fn advance(&mut self, log: &mut Log, needed: Option<LogIndex>, out: &mut Outputs) {
-        let (Some(needed), false) = (needed, lacks_space(log)) else { return self.clear(log) };
-        if self.file.as_ref().is_some_and(|file| file.denied_bytes().is_some()) {
+        let Some(needed) = needed else { return self.clear(log) };
+        let is_denied = self.file.as_ref().is_some_and(|file| file.denied_bytes().is_some());
+        if (is_denied || lacks_space(log)) && !self.pieces.is_empty() {
+            out.mark(Mark::SpilledLogDropped);
+        }
+        if lacks_space(log) {
+            return self.clear(log);
+        }
+        if is_denied {
             // That file stays, so that it is not built again in each step.
             log.consensus.release_spilled(LogIndex(u64::MAX));
         }
@@ -124,8 +154,8 @@ impl SpilledLog {
         while let Some(first) = self.pieces.first_entry().filter(|first| *first.key() <= base) {
             self.bytes -= first.remove().value_len() as u64;
         }
-        let is_tick = std::mem::replace(&mut self.tick, log.ticks) != log.ticks;
-        for last in log.consensus.pieces_to_read(is_tick) {
+        let is_stalled = !log.consensus.has_work() && self.stall.is_due(log, needed);
+        for last in log.consensus.pieces_to_read(is_stalled) {
             if self.reading.insert(last) {
                 log.value_files.read(Purpose::Log, vec![self.pieces[&last].clone()], &mut log.disk);
             }
@@ -150,7 +180,10 @@ impl SpilledLog {
                     out.mark(Mark::SpilledLogRead);
                     log.consensus.on_piece_read(entries);
                 }
-                None => self.clear(log),
+                None => {
+                    out.mark(Mark::SpilledLogDropped);
+                    self.clear(log);
+                }
             }
         }
     }
