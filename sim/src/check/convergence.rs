@@ -260,7 +260,11 @@ fn lasting_damage(host: &HostState<'_>) -> Option<String> {
     {
         return Some("has not rewritten its files for its encryption key".into());
     }
-    let mut rotten = host.drive.disk.rotten_value_files().filter_map(|file| parse_value_file_name(file));
+    // Damage does not matter in a value that has been compacted since.
+    let is_kept = |at| view.records_from(at).next().is_some_and(|record| record.at() == at);
+    let rotten =
+        host.drive.disk.rotten_value_files().filter(|file| host.drive.disk.rotten_values_in(file).any(is_kept));
+    let mut rotten = rotten.filter_map(|file| parse_value_file_name(file));
     // A slow scrub may not have got there.
     if config.value_scrub_bytes_per_s >= FAST_SCRUB_BYTES_PER_S
         && let Some(number) = rotten.find(|rotten| view.value_files().any(|(number, _)| number == *rotten))

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use detcd_core::effect::FileName;
+use detcd_core::state_machine::Position;
 use detcd_core::{DiskAction, DiskError, DiskReply, Listing};
 
 use crate::prng::{nth, permille};
@@ -152,6 +153,8 @@ pub struct Disk {
     rotten: SortedSet<u64>,
     /// The names of all value files that a fault has affected.
     unreadable: SortedSet<FileName>,
+    /// The values in which a bit has flipped, with their files.
+    rotten_values: Vec<(FileName, Position)>,
 }
 
 impl Disk {

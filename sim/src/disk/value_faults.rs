@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use detcd_core::effect::FileName;
-use detcd_core::state_machine::parse_value_file_name;
+use detcd_core::state_machine::{Position, parse_value_file_name};
 
 use super::Disk;
 
@@ -12,11 +12,12 @@ pub(crate) fn is_value_file(file: &str) -> bool {
 }
 
 impl Disk {
-    /// Flips a bit of a durable value file.
-    pub(crate) fn rot_value(&mut self, file: &FileName, offset: u64, mask: u8) {
+    /// Flips a bit of a durable value file, in the value of the version `at`.
+    pub(crate) fn rot_value(&mut self, file: &FileName, offset: u64, mask: u8, at: Position) {
         let flipped = self.peek(file, offset, 1)[0] ^ mask;
         self.overwrite(file, offset, Bytes::copy_from_slice(&[flipped]));
         self.rotten.insert(self.names[file]);
+        self.rotten_values.push((file.clone(), at));
         self.note_unreadable(file);
     }
 
@@ -38,6 +39,11 @@ impl Disk {
     /// Returns the value files that exist, and have a flipped bit.
     pub(crate) fn rotten_value_files(&self) -> impl Iterator<Item = &FileName> {
         self.unreadable.iter().filter(|file| self.names.get(*file).is_some_and(|inode| self.rotten.contains(inode)))
+    }
+
+    /// Returns the versions whose values have a flipped bit in `file`.
+    pub(crate) fn rotten_values_in(&self, file: &str) -> impl Iterator<Item = Position> {
+        self.rotten_values.iter().filter(move |(name, _)| **name == *file).map(|(_, at)| *at)
     }
 
     /// Returns whether the member has left a marker that it needs a value which nobody has any more.

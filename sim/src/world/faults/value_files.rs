@@ -109,7 +109,7 @@ impl World<'_> {
                 continue;
             };
             self.rotten_values.insert(at, strike.machine);
-            self.cluster[strike.machine].drive.disk.rot_value(&file, offset, mask);
+            self.cluster[strike.machine].drive.disk.rot_value(&file, offset, mask, at);
             self.cluster[strike.machine].hits.record(FaultKind::RotValue);
             self.run.record.say(|| format!("{file}: a bit flips at offset {offset}, in revision {}", at.revision));
             return Ok(());
