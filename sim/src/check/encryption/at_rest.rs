@@ -71,11 +71,11 @@ pub(super) fn check_files(
     Ok(())
 }
 
-/// Does the same for value files, given the key that was active when each was written.
+/// Does the same for value files, given the keys that each may have.
 pub(super) fn check_value_files(
     disk: &Disk,
     key: Option<KeyId>,
-    written_under: &SortedMap<String, Option<KeyId>>,
+    written_under: &SortedMap<String, [Option<KeyId>; 2]>,
 ) -> Result<(), Finding> {
     if key.is_none() || written_under.is_empty() {
         return Ok(());
@@ -83,7 +83,7 @@ pub(super) fn check_value_files(
     for (disk, when) in [(disk, ""), (&disk.only_durable(), "after a power loss, ")] {
         for file in disk.files().filter(|file| is_value_file(file)) {
             let bytes = disk.peek(file, 0, u64::MAX);
-            let is_older = written_under.get(file).is_some_and(|active| *active != key);
+            let is_older = written_under.get(file).is_some_and(|keys| !keys.contains(&key));
             if is_older && !super::is_zero(&bytes) || super::has_text(&bytes) {
                 return Err(finding!("reports a complete rewrite")
                     .but(Source::Disk, format!("{when}{file} is from before the key change"))

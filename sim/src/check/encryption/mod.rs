@@ -54,6 +54,8 @@ struct Incarnation {
     config: Option<NodeConfig>,
     keys: KeyFile,
     active: Option<KeyId>,
+    /// The key that was active before.
+    previous: Option<KeyId>,
     status: EncryptionStatus,
     /// Whether every write must be under the active key, because the member is new or has rewritten its files.
     is_strict: bool,
@@ -79,8 +81,8 @@ pub struct Encryption {
     /// All data keys and salts so far, of all members.
     seen: SortedSet<Vec<u8>>,
     drills: u32,
-    /// The master key that was active when each value file was written.
-    value_files: PerMachine<SortedMap<String, Option<KeyId>>>,
+    /// The master keys that each value file may have.
+    value_files: PerMachine<SortedMap<String, [Option<KeyId>; 2]>>,
     /// Whether each member has served without ever encrypting, so that its upgrade must stay reversible.
     is_reversible: PerMachine<Option<bool>>,
     /// The highest cluster version that any member has applied.
@@ -118,8 +120,9 @@ impl Encryption {
             return Ok(());
         }
         if is_value_file(file) {
-            let Incarnation { active, is_strict, .. } = self.members[machine];
-            self.value_files[machine].insert(file.into(), active);
+            let Incarnation { active, previous, is_strict, .. } = self.members[machine];
+            // A file gets its key before it is built, so a rewrite may begin in between.
+            self.value_files[machine].insert(file.into(), [active, if is_strict { active } else { previous }]);
             return if is_strict && active.is_some() && has_text(&rest) { Err("plaintext".into()) } else { Ok(()) };
         }
         let format = Format::of(file).ok_or("unknown data")?;
@@ -210,6 +213,9 @@ impl Encryption {
             IoEvent::Keys(keys) => {
                 member.is_strict = member.is_strict && keys.active == member.keys.active
                     || keys.is_required && keys.previous.is_empty();
+                if member.active != keys.active_id() {
+                    member.previous = member.active;
+                }
                 (member.keys, member.active) = (keys.clone(), keys.active_id());
                 self.masters.extend(member.active.zip(keys.active));
             }

@@ -143,7 +143,8 @@ impl ValueFiles {
     pub(super) fn check_at_rest(&mut self, step: &StepEnd<'_>, tick: u64) -> Result<(), Finding> {
         let former = self.obsolete.take();
         let is_sending = !self.sending.is_empty() || self.recipients.values().any(|index| *index < self.spilled_until);
-        let (Some(named), false) = (&self.named, is_sending) else { return Ok(()) };
+        // A new file is unused until the wakeup that puts its values into the store.
+        let (Some(named), false) = (&self.named, is_sending || step.wakeup <= step.now) else { return Ok(()) };
         let Some((number, _)) = unused(step).find(|(number, _)| !named.contains(number)) else { return Ok(()) };
         let since = former.filter(|(known, _)| *known == number).map_or(tick, |(_, since)| since);
         self.obsolete = Some((number, since));
