@@ -12,7 +12,8 @@ const EVERYTHING: &str = "swarm = true\nreleases = {}\nserver = {}\nclock = {}\n
     disk.intact_quorum_until_ms = 1\nphases.short_runs_permille = 1
     members = { late_start_ms = 1, old_members = 1, old_version = 3, upgrade_after_ms = 1, hold_permille = 1 }
     network.reset_permille = 1\nnetwork.lost_reports_permille = 1\nnetwork.false_reports_per_minute = 1
-    network.duplicate_permille = 1\nnetwork.snapshot_scale = 2\nknobs = { election_timeout_ms = 500, quota_bytes = 0 }
+    network.duplicate_permille = 1\nnetwork.snapshot_scale = 2
+    knobs = { election_timeout_ms = 500, quota_bytes = 0, value_budget_bytes = 0 }
     expect = { failed_max = 0, marks = ['a'] }\nracks = { a = ['m1'], b = ['m2'] }
     [workload]\nregions = ['a', 'b']\nshort_deadlines_permille = 1\nstartup_probes_permille = 1
     mix = { alarm = 1, admin = 1 }\nlocks = { pause_permille = 1, service_permille = 1 }";
@@ -53,6 +54,10 @@ fn a_level_rejects_what_it_cannot_do() {
         (fault("kind = 'crash', when = 'join'") + "[server]", "`when` is not supported with a `[server]` section"),
         ("[server]\n[members]\nold_members = 1".into(), "`old_members` is not supported with a `[server]` section"),
         ("[releases]\n[members]\nold_members = 1".into(), "`old_members` is not supported with a `[releases]` section"),
+        (
+            "[server]\n[knobs]\nvalue_budget_bytes = 0".into(),
+            "`value_budget_bytes` is not supported with a `[server]` section",
+        ),
         ("[server]\n[releases]".into(), "`releases` is not supported with a `[server]` section"),
         ("[server]\n[program]".into(), "`program` is not supported with a `[server]` section"),
         ("[program]\n[users]".into(), "`users` is not supported with a `[program]` section"),
@@ -67,8 +72,9 @@ fn a_level_rejects_what_it_cannot_do() {
 fn real_servers_name_the_sections_and_fields_that_they_leave_out() {
     let expected = "[archive] [clock] [members] [workload.locks] disk.crash_keeps_permille disk.crash_tears_permille \
         disk.damaged_members_max disk.intact_quorum_until_ms disk.pages_permille expect.marks knobs.quota_bytes \
-        network.duplicate_permille network.false_reports_per_minute network.lost_reports_permille \
-        network.reset_permille network.snapshot_scale phases.minority_left_behind_permille users.token_ttl_ms \
+        knobs.value_budget_bytes network.duplicate_permille network.false_reports_per_minute \
+        network.lost_reports_permille network.reset_permille network.snapshot_scale \
+        phases.minority_left_behind_permille users.token_ttl_ms \
         workload.mix.alarm workload.short_deadlines_permille workload.startup_probes_permille";
     assert_eq!(names(Level::Real, EVERYTHING).join(" "), expected);
 }
@@ -81,7 +87,7 @@ fn what_is_left_for_a_program_is_a_valid_scenario() {
     assert_eq!(reduced.problems(), []);
     let expected = "[archive], [expect] bounds, [members], [users], all but the first region of clients, \
         damaged_members_max, duplicate_permille, false_reports_per_minute, intact_quorum_until_ms, \
-        lost_reports_permille, minority_left_behind_permille, reset_permille, snapshot_scale";
+        lost_reports_permille, minority_left_behind_permille, reset_permille, snapshot_scale, value_budget_bytes";
     assert_eq!(Vec::from_iter(left_out).join(", "), expected);
 }
 
