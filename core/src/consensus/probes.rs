@@ -32,7 +32,7 @@ impl Probes {
         self.0.values_mut().for_each(|probe| probe.ticks_left = probe.ticks_left.saturating_sub(1));
     }
 
-    /// Forgets the probe of a follower whose connection was lost.
+    /// Forgets the probe of a follower that has not received or stored it.
     pub(super) fn forget(&mut self, follower: NodeId) {
         self.0.remove(&follower);
     }

@@ -103,6 +103,11 @@ impl Consensus {
         frames
     }
 
+    /// Lets the next probe of `follower` go out at once, because the last one is known to be lost.
+    pub(crate) fn probe_again(&mut self, follower: NodeId) {
+        self.probes.forget(follower);
+    }
+
     /// Like [`Consensus::frame`], but also drops a large probe that is repeated too soon.
     fn paced_frame(&mut self, message: &eraftpb::Message, encoded: &mut EncodedEntries) -> Option<Outgoing> {
         let is_probed = || self.raw.raft.prs().get(message.to).is_some_and(|it| it.state == ProgressState::Probe);

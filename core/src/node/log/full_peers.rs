@@ -73,6 +73,7 @@ impl Log {
         if is_full {
             self.full_peers.reported_at.insert(from, ctx.now);
         } else {
+            self.consensus.probe_again(from);
             self.full_peers.reported_at.remove(&from);
         }
         self.count_full_voters(ctx, peers);
