@@ -8,7 +8,7 @@
 use super::swarm::Focus;
 use crate::faults::swarm::{self as swarm_faults, Aim, one_of};
 use crate::prng::{Choice, Prng, nth, permille};
-use crate::scenario::{DiskSpec, KnobSpec, LockSpec, MemberSpec, Scenario, Span, UserSpec, WorkloadSpec};
+use crate::scenario::{DiskSpec, FaultKind, KnobSpec, LockSpec, MemberSpec, Scenario, Span, UserSpec, WorkloadSpec};
 
 /// How the operations are spread over time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,7 +173,8 @@ pub(super) fn concentrate_on_value_files(scenario: &mut Scenario) {
     load.value_bytes = Span::new(30, 300);
     load.mix.multi_txn = 30;
     load.mix.nested_txn = 30;
-    scenario.faults.get_or_insert_default().retain(|fault| fault.kind.damage().is_none());
+    let damaging: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.damage().is_some()).collect();
+    scenario.leave_out_faults(&damaging);
 }
 
 fn contend_for_one_lock(load: &mut WorkloadSpec) {

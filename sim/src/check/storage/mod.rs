@@ -201,9 +201,10 @@ impl Running {
             }
             Note::Mark(text) if text == Mark::CheckpointBegun.text() => {
                 states.remember(step.view);
+                let has_removed = self.value_files.removed_at_tick.is_some_and(|tick| self.ticks <= tick + 2);
                 let is_excused = self.value_files.begins_after_damage(step)
                     || self.full_until.is_some()
-                    || value_files::frees_enough(&self.config, step);
+                    || value_files::frees_enough(&self.config, step, has_removed);
                 self.checkpoints.begun(&self.config, step.view, is_excused)?;
             }
             Note::Mark(text) if text == Mark::CheckpointDurable.text() => self.checkpoints.durable(step.disk)?,
@@ -275,7 +276,7 @@ impl Storage {
         if matches!(action, DiskAction::Read { file, .. } if disk.was_unreadable(file)) {
             running.faulty_reads.insert(op);
         }
-        running.value_files.issued(action);
+        running.value_files.issued(action, running.ticks);
         running.files.issued(&running.config, op, action, disk)
     }
 

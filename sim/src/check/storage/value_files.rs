@@ -38,6 +38,8 @@ pub(super) struct ValueFiles {
     spilled_until: LogIndex,
     /// The files that the current step removes.
     removed: Vec<u64>,
+    /// The tick of the last removal.
+    pub(super) removed_at_tick: Option<u64>,
     /// An obsolete file, and the tick at which it was first seen.
     obsolete: Option<(u64, u64)>,
     /// The files in which the member has found damage, and whether it has found one since it began a checkpoint.
@@ -58,13 +60,13 @@ fn unused(step: &StepEnd<'_>) -> impl Iterator<Item = (u64, u64)> {
 }
 
 /// Returns whether a checkpoint may be written for the files that it makes obsolete: they take more space than it
-/// does, or have a former key.
-pub(super) fn frees_enough(config: &NodeConfig, step: &StepEnd<'_>) -> bool {
+/// does, or have a former key. `has_removed` says that the member has just removed a file, perhaps its last.
+pub(super) fn frees_enough(config: &NodeConfig, step: &StepEnd<'_>, has_removed: bool) -> bool {
     let unused_bytes: u64 = unused(step).map(|(_, bytes)| bytes).sum();
     let checkpoints = step.disk.files().filter(|file| is_checkpoint(file)).filter_map(|file| step.disk.size_of(file));
     let freed_bytes = unused_bytes + checkpoints.sum::<u64>().saturating_sub(state_bytes(step.view));
     let is_rewriting = matches!(step.status.encryption.state, EncryptionState::Rewriting | EncryptionState::Blocked);
-    let has_files = unused_bytes > 0 || step.view.has_value_files();
+    let has_files = unused_bytes > 0 || step.view.has_value_files() || has_removed;
     has_files && freed_bytes >= state_bytes(step.view).max(config.value_file_bytes) || is_rewriting && unused_bytes > 0
 }
 
@@ -76,9 +78,12 @@ impl ValueFiles {
             || unused(step).any(|(number, _)| self.damaged.contains(&number))
     }
 
-    pub(super) fn issued(&mut self, action: &DiskAction) {
-        if let DiskAction::Remove { file } = action {
-            self.removed.extend(parse_value_file_name(file));
+    pub(super) fn issued(&mut self, action: &DiskAction, tick: u64) {
+        if let DiskAction::Remove { file } = action
+            && let Some(number) = parse_value_file_name(file)
+        {
+            self.removed.push(number);
+            self.removed_at_tick = Some(tick);
         }
     }
 
@@ -144,7 +149,10 @@ impl ValueFiles {
         let former = self.obsolete.take();
         let is_sending = !self.sending.is_empty() || self.recipients.values().any(|index| *index < self.spilled_until);
         // A new file is unused until the wakeup that puts its values into the store.
-        let (Some(named), false) = (&self.named, is_sending || step.wakeup <= step.now) else { return Ok(()) };
+        if is_sending || step.wakeup <= step.now {
+            return Ok(());
+        }
+        let Some(named) = &self.named else { return Ok(()) };
         let Some((number, _)) = unused(step).find(|(number, _)| !named.contains(number)) else { return Ok(()) };
         let since = former.filter(|(known, _)| *known == number).map_or(tick, |(_, since)| since);
         self.obsolete = Some((number, since));

@@ -53,6 +53,10 @@ pub(super) async fn no_leader(drill: &Drill) -> DrillResult {
     links.iter().for_each(|(from, to)| drill.world.lock().tcp.network.mend(*from, *to));
     alone?;
     drill.wait_until_healthy().await?;
+    // The member may hear of the leader before its own connection to the leader is back. It is stranded until then.
+    if demanding.unary::<pb::RangeResponse>(RANGE, &drill.keys()).await.is_err_and(|end| end.is(Status::Stranded)) {
+        drill.wait_until_healthy().await?;
+    }
     let revision = drill.put(&demanding, drill.key(0), "").await?;
     let response: pb::WatchResponse = kept.receive().await?;
     let has_event =
