@@ -25,7 +25,7 @@ import urllib.error
 from pathlib import Path
 
 from archive_advice import new_key, outage, put, put_archived, writer
-from cluster import Cluster, arguments, certificate, encode, free_ports, run, wait_for
+from cluster import FAILURES, Cluster, arguments, certificate, encode, free_ports, run, wait_for
 from s3_front import Front, error
 
 RULES = Path(__file__).resolve().parents[2] / "packaging/helm/detcd/alerts.yaml"
@@ -244,7 +244,7 @@ def sole_member_loses_a_value_file(it):
         cluster.call("kv/put", {"key": encode(str(number)), "value": encode("v" * 700_000)})
     wait_for("a value file", lambda: cluster.metric(cluster.urls[0], "detcd_value_files"))
     min(it.folder.glob("m0.detcd/member/snap/*.val")).write_bytes(b"")
-    with contextlib.suppress(urllib.error.HTTPError):
+    with contextlib.suppress(*FAILURES):
         cluster.call("kv/range", {"key": encode("0")})
     return observe(cluster, "damaged_values", is_set)
 
