@@ -505,7 +505,7 @@ impl Consensus {
     /// Reports to raft-rs that the connection to `peer` was lost.
     pub(crate) fn unreachable(&mut self, peer: NodeId) {
         if self.installing.is_none() && self.is_leader() {
-            self.probes.forget(peer);
+            self.probe_again(peer);
             self.raw.report_unreachable(peer.0);
             self.fix_election_timeout();
         }

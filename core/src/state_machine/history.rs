@@ -51,9 +51,10 @@ pub(crate) struct History {
 impl History {
     /// Returns a history without records, with the digest and the sizes of this one.
     pub(super) fn unloaded(&self) -> History {
-        let History { digest, logical_bytes, compress_next, .. } = *self;
-        let saved_bytes = self.saved_bytes + self.files.totals.value_bytes;
-        History { digest, logical_bytes, saved_bytes, compress_next, ..History::default() }
+        let History { digest, logical_bytes, saved_bytes, compress_next, .. } = *self;
+        let mut files = ValueFiles::default();
+        files.totals.value_bytes = self.files.totals.value_bytes;
+        History { digest, logical_bytes, saved_bytes, compress_next, files, ..History::default() }
     }
 
     /// Appends a record. `previous` is the preceding version of the same key.

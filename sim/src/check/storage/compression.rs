@@ -15,8 +15,6 @@ pub(super) struct Compression {
     backlog_bytes: Option<(u64, u64)>,
     /// Whether an entry is being applied in slices.
     is_slicing: bool,
-    /// Whether the member has dropped its store for a snapshot, and so has no values.
-    is_unloaded: bool,
 }
 
 impl Compression {
@@ -25,11 +23,9 @@ impl Compression {
         for note in step.notes {
             self.is_slicing &= !matches!(note, Note::Applied { .. });
             self.is_slicing |= *note == Note::Mark(Mark::EntryInSlices.text());
-            self.is_unloaded |= *note == Note::Mark(Mark::StoreUnloaded.text());
-            self.is_unloaded &= !matches!(note, Note::Installed { .. });
         }
         if !config.compresses_values || view.version() < SINCE_VERSION {
-            if !self.is_unloaded && view.stored_bytes() != view.logical_bytes().0.unsigned_abs() {
+            if view.stored_bytes() != view.logical_bytes().0.unsigned_abs() {
                 return Err(finding!("has compressed values that it must not have, at version {}", view.version())
                     .about(Topic::Compression));
             }
