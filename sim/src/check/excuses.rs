@@ -131,7 +131,8 @@ excuses! {
     /// From 89 % of its memory limit, or 87 % if its use has grown, a leader may end a transfer during which it has
     /// swept over 1 % of the limit, and drop a log that exceeds its budget by as much.
     Excuses TransferNearAlarm = "storage: transfer near the alarm",
-    /// A leader may end a transfer, or drop the log for it, when it has read from a file that a fault has affected.
+    /// A leader may end a transfer when it has read a value from a file that a fault has affected. It may drop the log
+    /// for the transfer only if that file holds a part of the log.
     Excuses TransferOfDamagedValue = "storage: transfer of a damaged value",
     /// A leader whose disk is full may drop the log that it has written to disk for a snapshot's recipient.
     Excuses LogOnFullDisk = "storage: log for a snapshot on a full disk",

@@ -5,7 +5,7 @@
 //!   quarter of its store in memory.
 //! * Half of `log_bytes_max` stays in the first case, and `catchup_entries` in the second.
 //! * Within the larger limits, a leader keeps the entries after a snapshot until its recipient has caught up. If it has
-//!   moved them to disk, it sends that recipient no second snapshot, unless the disk was full or a read has failed.
+//!   moved them to disk, it sends that recipient no second snapshot, unless the disk was full or their file is damaged.
 //! * A leader does not give up a transfer before its timeout, unless it cannot read a value.
 //! * Near its memory limit, it may give up a transfer during which it has swept more than 1 % of that limit, and a log
 //!   that exceeds `log_bytes_max` by as much. That is from 89 %, or from 87 % if its use has grown by more than 1 %
@@ -49,6 +49,13 @@ struct Transfer {
     used_bytes: u64,
 }
 
+/// What a member reads from a value file that a fault has affected.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum FaultyRead {
+    Value,
+    Log,
+}
+
 /// The in-memory log of one incarnation of a member.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
@@ -71,8 +78,8 @@ pub(super) struct Memory {
     newest_used_bytes: u64,
     /// Whether the member has given up something for lack of memory. The checker takes and counts that.
     pub(super) has_given_up: bool,
-    /// Whether the input of the current step is a read from a value file that a fault has affected.
-    pub(super) may_meet_damage: bool,
+    /// The input of the current step, if it is a read from a value file that a fault has affected.
+    pub(super) faulty_read: Option<FaultyRead>,
     /// Whether the member has given up a transfer in such a step. The checker takes and counts that.
     pub(super) has_met_damage: bool,
     /// Whether its disk may be full, and whether that has ended the checks of a transfer.
@@ -126,10 +133,10 @@ impl Memory {
     fn check_on_disk(&mut self, step: &StepEnd<'_>) -> Result<(), Finding> {
         let has_written = step.notes.contains(&Note::Mark(Mark::LogSpilled.text()));
         self.transfers.values_mut().for_each(|transfer| transfer.is_on_disk |= has_written);
-        if self.transfers.values().any(|transfer| transfer.is_on_disk) && (self.may_lack_space || self.may_meet_damage)
-        {
+        let may_lack_log = self.faulty_read == Some(FaultyRead::Log);
+        if self.transfers.values().any(|transfer| transfer.is_on_disk) && (self.may_lack_space || may_lack_log) {
             self.has_lacked_space |= self.may_lack_space;
-            self.has_met_damage |= self.may_meet_damage;
+            self.has_met_damage |= may_lack_log;
             self.transfers.retain(|_, transfer| !transfer.is_on_disk);
         }
         for event in step.events {
@@ -210,7 +217,7 @@ impl Memory {
                     let kept_bytes = step.view.swept_bytes().saturating_sub(transfer.swept_bytes);
                     if is_early && self.may_give_up(kept_bytes, transfer.used_bytes) {
                         self.has_given_up = true;
-                    } else if is_early && self.may_meet_damage {
+                    } else if is_early && self.faulty_read == Some(FaultyRead::Value) {
                         self.has_met_damage = true;
                     } else if is_early {
                         return Err(finding!("gives up a snapshot transfer before its timeout").about(Topic::Snapshots));

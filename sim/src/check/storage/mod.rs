@@ -29,7 +29,7 @@ use raft::eraftpb::MessageType;
 use self::checkpoints::{Checkpoints, Replayed, States};
 use self::compression::Compression;
 use self::files::Files;
-use self::memory::Memory;
+use self::memory::{FaultyRead, Memory};
 use self::value_files::ValueFiles;
 use super::{CheckConfig, Checker, Detail, Excuse, Excuses, Finding, Interest, Source, Violation};
 use crate::disk::{Disk, WalRecord, written_records};
@@ -98,7 +98,7 @@ struct Running {
     compression: Compression,
     value_files: ValueFiles,
     /// The outstanding reads from value files that a fault has affected.
-    faulty_reads: SortedSet<u64>,
+    faulty_reads: SortedMap<u64, FaultyRead>,
     memory: Memory,
     /// The number of heartbeat intervals in which the member took a step, and the start of the next one.
     ticks: u64,
@@ -124,7 +124,7 @@ impl Running {
             checkpoints: Checkpoints::default(),
             compression: Compression::default(),
             value_files: ValueFiles::default(),
-            faulty_reads: SortedSet::new(),
+            faulty_reads: SortedMap::new(),
             memory: Memory::default(),
             ticks: 0,
             next_tick: None,
@@ -273,8 +273,11 @@ impl Storage {
         }
         let Some(running) = &mut member.running else { return Ok(()) };
         running.is_checked = false;
-        if matches!(action, DiskAction::Read { file, .. } if disk.was_unreadable(file)) {
-            running.faulty_reads.insert(op);
+        if let DiskAction::Read { file, .. } = action
+            && disk.was_unreadable(file)
+        {
+            let read = if running.value_files.holds_log(file) { FaultyRead::Log } else { FaultyRead::Value };
+            running.faulty_reads.insert(op, read);
         }
         running.value_files.issued(action, running.ticks);
         running.files.issued(&running.config, op, action, disk)
@@ -301,7 +304,7 @@ impl Storage {
         }
         running.step_ended(step, &self.sizes, &mut self.states)?;
         self.excuses.count_if(std::mem::take(&mut running.memory.has_given_up), Excuse::TransferNearAlarm);
-        running.memory.may_meet_damage = false;
+        running.memory.faulty_read = None;
         self.excuses.count_if(std::mem::take(&mut running.memory.has_met_damage), Excuse::TransferOfDamagedValue);
         self.excuses.count_if(std::mem::take(&mut running.memory.has_lacked_space), Excuse::LogOnFullDisk);
         // Such a step may compress values, and leaves the consequences to the end of its batch.
@@ -330,7 +333,7 @@ impl Storage {
                 member.was_refused |= is_refused;
                 if let Some(running) = running {
                     running.files.done(op.0);
-                    running.memory.may_meet_damage = running.faulty_reads.remove(&op.0);
+                    running.memory.faulty_read = running.faulty_reads.remove(&op.0);
                     if is_refused {
                         running.note_full_disk();
                     }

@@ -28,6 +28,8 @@ const REMOVAL_TICKS: u64 = 10;
 pub(super) struct ValueFiles {
     /// What the store had on disk after the last step.
     totals: ValuesOnDisk,
+    /// All files to which the store has referred.
+    ever_used: SortedSet<u64>,
     /// The files that the newest checkpoint names, once this incarnation has written one, and those of the next.
     named: Option<SortedSet<u64>>,
     being_named: SortedSet<u64>,
@@ -76,6 +78,11 @@ impl ValueFiles {
         std::mem::take(&mut self.has_new_damage)
             || step.events.iter().any(|event| matches!(event, Event::ValueDamaged(_)))
             || unused(step).any(|(number, _)| self.damaged.contains(&number))
+    }
+
+    /// Returns whether the store has never referred to this value file, which then holds a part of the log.
+    pub(super) fn holds_log(&self, file: &str) -> bool {
+        parse_value_file_name(file).is_some_and(|number| !self.ever_used.contains(&number))
     }
 
     pub(super) fn issued(&mut self, action: &DiskAction, tick: u64) {
@@ -137,6 +144,7 @@ impl ValueFiles {
         if step.view.version() < SINCE_VERSION {
             return Err(finding!("has value files at cluster version {}", step.view.version()).about_file(".val"));
         }
+        self.ever_used.extend(step.view.value_files().map(|(number, _)| number));
         let mut names = step.view.value_files().map(|(number, _)| value_file_name(number));
         match names.find(|file| !step.disk.is_durable(file)) {
             Some(file) => Err(finding!("relies on {file}").but(Source::Disk, "it is not durable").about_file(&file)),
