@@ -117,6 +117,7 @@ impl Archived {
                 let unix_ms = ArchivePlan::true_unix_ms(now - age);
                 let selected =
                     self.check_time(&mut archive, &Times::new(history, &self.lossless, &self.uploads), unix_ms)?;
+                self.excuses.count_if(selected.is_none(), Excuse::TimeRefused);
                 let lasting = selected.filter(|selected| *selected < last.revision);
                 self.histories.entry(history).or_default().selected.extend(lasting.map(|it| (unix_ms, it)));
             }
