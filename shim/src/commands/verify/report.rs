@@ -82,6 +82,12 @@ impl<'a> Report<'a> {
         Some((id, members.find(|member| member.id == id.0)))
     }
 
+    /// Returns whether a member would fetch the lost data. A sole member has no peer to ask.
+    fn is_repairable(&self) -> bool {
+        let is_sole = self.found.newest.as_ref().is_some_and(|newest| newest.view.members().count() == 1);
+        matches!(self.problem, Some(Problem::Repairable(_))) && !(is_sole && self.lacks_value())
+    }
+
     fn lacks_value(&self) -> bool {
         self.problem.as_ref().is_some_and(Problem::is_in_value_file)
     }
@@ -160,7 +166,7 @@ impl<'a> Report<'a> {
         if let Some(doubt) = self.doubt {
             line("incomplete", format!("it may lack acknowledged writes: {doubt}"));
         }
-        if let Some(Problem::Repairable(_)) = self.problem {
+        if self.is_repairable() {
             line("repair", "a member started on this directory will fetch the lost data from its peers".to_owned());
         }
         let revision = self.found.newest.as_ref().map(|newest| newest.view.revision());
@@ -228,8 +234,7 @@ impl<'a> Report<'a> {
         let damage = self.problem.as_ref().map(|problem| {
             let (location, what) = problem.location();
             let (file, offset) = location.unzip();
-            let repairable = matches!(problem, Problem::Repairable(_));
-            json!({ "file": file, "offset": offset, "what": what, "repairable": repairable })
+            json!({ "file": file, "offset": offset, "what": what, "repairable": self.is_repairable() })
         });
         json!({
             "whole": self.problem.is_none(), "damage": damage, "member": own, "cluster": cluster, "members": members,

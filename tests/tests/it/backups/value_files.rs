@@ -132,6 +132,17 @@ fn a_sole_member_refuses_what_needs_a_damaged_value_until_that_is_compacted() {
 }
 
 #[test]
+fn verify_promises_no_repair_to_a_sole_member() {
+    let mut cluster = filled(1);
+    damage(&cluster, 0, 5);
+    assert!(!lists_all(&cluster, 0));
+    wait_for("the checkpoint", || cluster.members()[0].log().contains("saved snapshot to disk"));
+    cluster.terminate(0).expect("it stops");
+    let (status, report) = super::verify::json(&cluster.members()[0].data_dir(), &[]);
+    assert_eq!((status, &report["damage"]["repairable"]), (1, &false.into()), "{report}");
+}
+
+#[test]
 fn a_backup_and_a_directory_restore_into_value_files_from_which_a_joiner_gets_its_snapshot() {
     let mut source = filled(1);
     let folder = tempfile::tempdir().expect("a folder");

@@ -20,7 +20,7 @@ fn verify(dir: &Path, more: &[&str]) -> (i32, String) {
     (output.status.code().expect("it ends by itself"), said)
 }
 
-fn json(dir: &Path, more: &[&str]) -> (i32, Value) {
+pub(super) fn json(dir: &Path, more: &[&str]) -> (i32, Value) {
     let (status, said) = verify(dir, &[&["-w", "json"], more].concat());
     (status, serde_json::from_str(&said).unwrap_or_else(|error| panic!("{error}: {said}")))
 }
