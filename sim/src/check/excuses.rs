@@ -1,6 +1,6 @@
 //! Every place where a checker accepts less than the contract promises, and how often a run has needed each.
 //!
-//! `docs/reference/excuses.md` is generated from this list, and `detcd-sim contract` prints it with the counts.
+//! `detcd-sim contract` prints this list with the counts.
 
 /// Declares [`Excuse`]. Each entry has a description, an [`ExcuseKind`], a variant, and the text `CHECKER: LABEL`.
 /// The retired variants stay for the programs that name them.

@@ -1,7 +1,7 @@
 //! Every place where a checker of the server level accepts less than the contract promises. A run counts each use as
 //! a mark.
 //!
-//! A table in `docs/reference/excuses.md` is generated from this list, and `detcd-sim contract` prints the counts.
+//! `detcd-sim contract SCENARIO` prints this list with the counts, if the scenario runs whole servers.
 
 detcd_core::marks! {
     /// A reason for which a checker of the server level does not apply a rule in full.

@@ -134,16 +134,6 @@ fn a_rule_with_a_gap_names_a_test() {
 }
 
 #[test]
-fn the_manual_lists_the_excuses_of_the_code() {
-    let row = |excuse: Excuse| format!("| `{}` | {} | {} |\n", excuse.checker(), excuse.kind().name(), excuse.shows());
-    let rows: String = Excuse::in_use().map(row).collect();
-    crate::doc_tables::check("docs/reference/excuses.md", "## The core level", &rows);
-    let row = |excuse: &ServerExcuse| format!("| `{}` | {} |\n", excuse.checker(), excuse.shows());
-    let rows: String = ServerExcuse::ALL.iter().map(row).collect();
-    crate::doc_tables::check("docs/reference/excuses.md", "## The server level", &rows);
-}
-
-#[test]
 fn a_run_counts_the_excuses_that_it_uses() {
     let (mut counts, swarm) = (Excuses::default(), catalogue::one("swarm").expect("it is built in").scenario);
     let expected = [Excuse::ElectionOnPath, Excuse::StorageNotAtRest, Excuse::RequestDuringTransition];
