@@ -1,6 +1,6 @@
 # An image with detcd, etcdctl and etcdutl. Build it from the root of the repository:
 #
-#     docker buildx build --platform linux/amd64,linux/arm64 --file packaging/Dockerfile --tag detcd:0.5.0 .
+#     docker buildx build --platform linux/amd64,linux/arm64 --file packaging/Dockerfile --tag detcd:0.6.0 .
 
 FROM --platform=$BUILDPLATFORM rust:1.100.1-slim-trixie AS build
 ARG TARGETARCH

@@ -63,7 +63,7 @@ pub const REVISIONS_EVERY: Duration = Duration::from_secs(300);
 pub const CLUSTER_VERSION: u64 = 7;
 
 /// detcd's own version. It is spelled out because responses contain it, so it belongs to the digest of the sources.
-pub const RELEASE: &str = "0.5.0";
+pub const RELEASE: &str = "0.6.0";
 
 /// The longest election timeout with which a real member starts, in milliseconds, as in etcd.
 pub const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;

@@ -105,7 +105,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: detcd}
       containers:
       - name: detcd
-        image: detcd:0.5.0
+        image: detcd:0.6.0
         imagePullPolicy: IfNotPresent
         securityContext:
           allowPrivilegeEscalation: false

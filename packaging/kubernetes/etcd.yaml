@@ -14,7 +14,7 @@ metadata:
 spec:
   containers:
   - name: etcd
-    image: detcd:0.5.0
+    image: detcd:0.6.0
     imagePullPolicy: IfNotPresent
     command:
     - etcd
