@@ -118,3 +118,18 @@ fn the_data_of_1d3b3d0_opens_whole_and_an_absent_member_then_costs_no_quorum() {
         client.put("k", "v", None).await.expect("it still has a quorum");
     });
 }
+
+/// Cluster version 7: forty large values, thirty of them in two value files, and a put after the checkpoint. Then the
+/// member was killed.
+#[test]
+fn a_directory_with_value_files_opens_whole() {
+    let cluster = on_the_data_of("detcdck9");
+    block_on(async {
+        let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");
+        assert_eq!(client.hash_kv(42).await.expect("it answers").hash(), 723_345_002);
+        for number in 10..50 {
+            let found = value(&mut client, &format!("k{number}"), GetOptions::new()).await;
+            assert_eq!(found, Some(format!("value {number} ").repeat(8000)));
+        }
+    });
+}
