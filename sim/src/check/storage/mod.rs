@@ -35,7 +35,7 @@ use super::{CheckConfig, Checker, Detail, Excuse, Excuses, Finding, Interest, So
 use crate::disk::{Disk, WalRecord, written_records};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, StepEnd};
-use crate::sorted::{SortedMap, SortedSet};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "storage";
