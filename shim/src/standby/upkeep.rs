@@ -41,7 +41,7 @@ pub(super) struct Upkeep {
     poll_at: Instant,
     compare_at: Instant,
     snapshot_at: Instant,
-    /// The end of the last comparison, if its hashes were equal.
+    /// The end of the last comparison in this session, if its hashes were equal.
     equal_at: Option<Instant>,
     /// The errors of the last poll and of the last comparison.
     poll_error: Option<String>,
@@ -70,6 +70,8 @@ impl Upkeep {
 
     pub async fn run(&mut self, session: &Session<'_>, demands: &mut mpsc::Receiver<Demand>) -> Infallible {
         let standby = session.standby;
+        // The source may have been restored since the last session, under the same cluster ID.
+        self.equal_at = None;
         loop {
             self.do_what_is_due(session).await;
             let error = self.poll_error.clone().or_else(|| self.compare_error.clone());

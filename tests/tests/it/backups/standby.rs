@@ -193,3 +193,17 @@ fn a_source_that_wants_a_user_is_not_taken_for_lost_and_seeds_only_for_root() {
     assert!(!is_done && said.contains("a user with the root role is needed"), "{said}");
     standby_of(&source, 1, &["--standby-user=root:word"]);
 }
+
+#[test]
+fn a_takeover_compares_the_hashes_again_if_the_standby_has_reconnected() {
+    let mut source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
+    assert!(writes(&source));
+    let standby = standby_of(&source, 1, &[]);
+    wait_for("equal hashes", || metric(&standby, "detcd_standby_equal_revision") == 2);
+    source.kill(0);
+    source.restart(0).expect("it restarts");
+    assert!(writes(&source));
+    wait_for_revision(&standby, 3);
+    let (is_done, said) = takeover(&standby, &["--stop-command", &format!("kill -9 {}", source.pids()[0])]);
+    assert!(is_done && said.contains("equal hashes at revision 3"), "{said}");
+}
