@@ -87,12 +87,24 @@ pub(super) async fn connect_voters(
     }
 }
 
-/// Checks that every member rejects writes, and returns the state of the cluster.
+/// Checks that every member rejects writes and has the same revision, and returns the state of the cluster.
 pub(super) async fn fenced_standing(voters: &[Client]) -> Result<Standing, String> {
     for voter in voters {
         if !rejects_writes(voter).await? {
             return Err(format!("{} accepts writes, because an alarm was raised or cleared meanwhile", voter.url));
         }
     }
-    Ok(standing(&voters[0]).await?)
+    let standing = standing(&voters[0]).await?;
+    for voter in &voters[1..] {
+        let revision = voter.current().await?.revision;
+        if revision != standing.revision {
+            return Err(other_data(voter, &voters[0], &format!("revision {revision} against {}", standing.revision)));
+        }
+    }
+    Ok(standing)
+}
+
+/// Describes two members of one cluster that have diverged.
+pub(super) fn other_data(member: &Client, other: &Client, difference: &str) -> String {
+    format!("{} has other data than {} ({difference}); repair that cluster first", member.url, other.url)
 }

@@ -1,6 +1,7 @@
 //! `detcd takeover`: promotes a standby in place of its source, or calls that off. [`detcd_core::standby::takeover`]
 //! has the rules. The command keeps no state of its own, so a killed run can be repeated or undone from anywhere.
 
+mod agreement;
 mod source;
 mod standby;
 
@@ -13,6 +14,7 @@ use detcd_core::standby::takeover::{Conditions, Evidence, Fence, Start, decide};
 use detcd_core::types::ClusterId;
 use futures_util::future::BoxFuture;
 
+use self::agreement::Depth;
 use self::source::Source;
 use self::standby::Standby;
 use super::fence::{change_alarm, connect_voters, fenced_standing};
@@ -156,6 +158,7 @@ impl Run<'_> {
             say("warning: an earlier run has fenced the source, which rejects writes until a takeover or --undo");
         }
         let source = self.source.statuses(&voters).await?;
+        agreement::check(&voters, if self.args.is_dry_run { Depth::Hashes } else { Depth::Counts }).await?;
         let report = self.standby.step(if self.args.is_dry_run { Step::Compare } else { Step::Prepare }, None).await?;
         let standby = report.state.as_ref().ok_or(Status::NotStandby.message())?;
         let lag = Duration::try_from_secs_f64(report.lag_s).unwrap_or(Duration::MAX);

@@ -43,6 +43,26 @@ fn writes(cluster: &Cluster) -> bool {
     with_client(cluster, async |client| client.put("probe", "", None).await.is_ok())
 }
 
+/// Changes "the original" in the database of an etcd member.
+fn alter_original_value(source: &mut Cluster, member: usize) {
+    source.terminate(member).expect("it stops");
+    let file = source.members()[member].data_dir().join("member/snap/db");
+    let mut database = std::fs::read(&file).expect("it has a database");
+    while let Some(at) = database.windows(12).position(|bytes| bytes == b"the original") {
+        database[at] = b'T';
+    }
+    std::fs::write(&file, database).expect("it is written");
+    source.restart(member).expect("it restarts");
+}
+
+/// Starts a standby that is told of only the first member of its source.
+fn standby_of_first(source: &Cluster) -> Cluster {
+    let flags = vec![format!("--standby-of={}", source.endpoints()[0])];
+    let standby = Cluster::start(&ClusterOptions { flags, ..sole(&launch::detcd()) }).expect("the standby comes up");
+    wait_for("equal hashes", || metric(&standby, "detcd_standby_equal_revision") > 0);
+    standby
+}
+
 #[test]
 fn a_standby_has_etcds_hashes_under_random_requests_and_kills_on_both_sides() {
     let given = std::env::var_os("DETCD_STANDBY_SOURCE").map(PathBuf::from);
@@ -140,14 +160,7 @@ fn a_source_with_another_value_is_reported_and_not_taken_over() {
     let standby = standby_of(&source, 1, &["--standby-compare-interval=200ms"]);
     with_client(&source, async |client| client.put("k", "the original value", None).await).expect("it writes");
     wait_for("equal hashes", || metric(&standby, "detcd_standby_equal_revision") == 2);
-    source.terminate(0).expect("it stops");
-    let file = source.members()[0].data_dir().join("member/snap/db");
-    let mut database = std::fs::read(&file).expect("it has a database");
-    while let Some(at) = database.windows(12).position(|bytes| bytes == b"the original") {
-        database[at] = b'T';
-    }
-    std::fs::write(&file, database).expect("it is written");
-    source.restart(0).expect("it restarts");
+    alter_original_value(&mut source, 0);
     wait_for("the difference", || metric(&standby, "detcd_standby_differs") == 1);
     let (is_done, said) = takeover(&standby, &["--stop-command", "false"]);
     for said in [said, errors(&standby)] {
@@ -206,4 +219,17 @@ fn a_takeover_compares_the_hashes_again_if_the_standby_has_reconnected() {
     wait_for_revision(&standby, 3);
     let (is_done, said) = takeover(&standby, &["--stop-command", &format!("kill -9 {}", source.pids()[0])]);
     assert!(is_done && said.contains("equal hashes at revision 3"), "{said}");
+}
+
+#[test]
+fn a_dry_run_finds_that_the_standby_has_copied_a_diverged_member() {
+    let Some(program) = etcd::peer("a standby of a diverged etcd member") else { return };
+    let mut source = Cluster::start(&ClusterOptions { program, members: 3, flags: Vec::new() }).expect("it comes up");
+    with_client(&source, async |client| client.put("k", "the original value", None).await).expect("it writes");
+    // A linearizable read, so that the member has applied the put.
+    keys(&source);
+    alter_original_value(&mut source, 0);
+    let standby = standby_of_first(&source);
+    let (is_done, said) = takeover(&standby, &["--dry-run"]);
+    assert!(!is_done && said.contains("another hash at revision 2"), "{said}");
 }
