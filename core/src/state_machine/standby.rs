@@ -87,6 +87,7 @@ impl Store {
             StandbyChange::Users(users) if follows && users.revision >= self.auth.revision() => {
                 self.auth = Arc::new(self.auth.replaced_by(users).ok_or(Status::StandbyDiverged)?);
             }
+            StandbyChange::Urls(pb::SourceUrls { urls }) => state.source_urls.clone_from(urls),
             StandbyChange::Compared(pb::HashComparison { revision, is_equal: true }) => {
                 state.equal_revision = *revision;
                 state.differs = false;

@@ -1,5 +1,5 @@
-//! Follows what a watch does not show: the source's leases, compactions and users. Also compares the hashes, and takes
-//! the leader's steps of a takeover. An error here does not end the session.
+//! Follows what a watch does not show: the source's leases, compactions, users and members. Also compares the hashes,
+//! and takes the leader's steps of a takeover. An error here does not end the session.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -19,7 +19,7 @@ use super::{Demand, Interruption, Session, Snapshot, Work, own_error, propose, s
 
 /// How often the TTLs of new leases are fetched.
 const TICK: Duration = Duration::from_secs(1);
-/// How often the source is asked for its leases, its compaction and its auth revision.
+/// How often the source is asked for its leases, its compaction, its auth revision and its members.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a comparison that could not be made.
 const COMPARE_RETRY: Duration = Duration::from_secs(30);
@@ -105,7 +105,8 @@ impl Upkeep {
         let compaction = session.follow_compaction().await;
         let leases = self.list_leases(session).await;
         let users = self.follow_users(session).await;
-        compaction.and(leases).and(users)
+        let members = session.follow_members().await;
+        compaction.and(leases).and(users).and(members)
     }
 
     /// Asks for all TTLs again, because a client may have granted an ID again between two polls.
@@ -231,6 +232,16 @@ impl Session<'_> {
             return Err(why);
         }
         Ok(has_users_of(&self.standby.calls.view(), &status))
+    }
+
+    /// Records where the source's voters are, because a takeover may have to find them when `--standby-of` is silent.
+    async fn follow_members(&self) -> Result<(), String> {
+        let voters = self.client.members().await?.members.into_iter().filter(|member| !member.is_learner);
+        let urls = Vec::from_iter(voters.flat_map(|voter| voter.client_ur_ls).collect::<BTreeSet<_>>());
+        if self.standby.calls.view().standby().is_none_or(|state| state.source_urls == urls) {
+            return Ok(());
+        }
+        self.commit(StandbyChange::Urls(pb::SourceUrls { urls })).await
     }
 
     /// No response has the compacted revision but that of a watcher which starts before it.

@@ -36,11 +36,14 @@ pub struct StandbyState {
     /// Whether the cluster has taken over, and is an ordinary one now. A restore drops this state altogether.
     #[prost(bool, tag = "9")]
     pub is_promoted: bool,
+    /// The client URLs that the source's voters advertise, sorted.
+    #[prost(string, repeated, tag = "10")]
+    pub source_urls: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct StandbyRequest {
-    #[prost(oneof = "StandbyChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "StandbyChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub change: Option<StandbyChange>,
 }
 
@@ -69,6 +72,15 @@ pub enum StandbyChange {
     /// Promotes without a fence. Adds this to the revision, and compacts there.
     #[prost(int64, tag = "9")]
     Force(i64),
+    /// Replaces [`StandbyState::source_urls`].
+    #[prost(message, tag = "10")]
+    Urls(SourceUrls),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SourceUrls {
+    #[prost(string, repeated, tag = "1")]
+    pub urls: Vec<String>,
 }
 
 /// All events of one revision, in order.

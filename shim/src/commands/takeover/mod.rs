@@ -76,7 +76,9 @@ async fn perform(host: &Host, args: &Takeover) -> Result<String, String> {
     let endpoints = args.source_endpoints.clone().unwrap_or_else(|| standby.report.source_endpoints.clone());
     let endpoints = ClientFlags { endpoints, ..args.client.clone() }.resolve(host);
     let endpoints = endpoints.map_err(|why| why.replace("--endpoints", "--source-endpoints"))?;
-    let run = Run { host, args, standby, source: Source { endpoints, cluster: ClusterId(state.source) }, state };
+    let advertised = if args.source_endpoints.is_some() { &[] } else { &state.source_urls[..] };
+    let source = Source::new(endpoints, advertised, ClusterId(state.source));
+    let run = Run { host, args, standby, state, source };
     if args.undoes {
         return run.undo().await;
     }
@@ -143,7 +145,7 @@ impl Run<'_> {
 
     /// Checks the conditions. Returns the voters of the source that answer.
     async fn check(&self, first: &Client, fence: Fence) -> Result<Vec<Client>, String> {
-        let (voters, unreached) = connect_voters(&self.source.endpoints, first).await?;
+        let (voters, unreached) = connect_voters(&self.source.named, first).await?;
         if unreached.len() >= voters.len() {
             return Err(format!("{} of the source did not answer; list them in --source-endpoints", names(&unreached)));
         } else if !unreached.is_empty() {

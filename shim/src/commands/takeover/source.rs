@@ -26,8 +26,11 @@ const METRICS_BYTES_MAX: usize = 16 << 20;
 
 /// The cluster that the standby follows.
 pub(super) struct Source {
-    pub endpoints: Endpoints,
-    pub cluster: ClusterId,
+    /// The endpoints that the operator has named, which must belong to the source.
+    pub named: Endpoints,
+    /// Also the URLs that its voters advertise, which may lead elsewhere from this host.
+    endpoints: Endpoints,
+    cluster: ClusterId,
 }
 
 fn lacks_quorum(error: &CallError) -> bool {
@@ -35,6 +38,13 @@ fn lacks_quorum(error: &CallError) -> bool {
 }
 
 impl Source {
+    pub fn new(named: Endpoints, advertised: &[String], cluster: ClusterId) -> Source {
+        let mut endpoints = named.clone();
+        let advertised = advertised.iter().filter_map(|text| Some((text.clone(), Url::parse(text).ok()?)));
+        endpoints.urls.extend(advertised.filter(|(_, url)| named.urls.iter().all(|(_, known)| known != url)));
+        Source { named, endpoints, cluster }
+    }
+
     pub async fn connect(&self) -> Result<Client, String> {
         Ok(crate::standby::source::connect(&self.endpoints, Some(self.cluster)).await?.0)
     }

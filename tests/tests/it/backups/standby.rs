@@ -233,3 +233,16 @@ fn a_dry_run_finds_that_the_standby_has_copied_a_diverged_member() {
     let (is_done, said) = takeover(&standby, &["--dry-run"]);
     assert!(!is_done && said.contains("another hash at revision 2"), "{said}");
 }
+
+#[test]
+fn a_source_is_not_taken_for_lost_if_only_the_listed_member_is_down() {
+    let options = ClusterOptions { program: launch::detcd(), members: 3, flags: Vec::new() };
+    let mut source = Cluster::start(&options).expect("it comes up");
+    let standby = standby_of_first(&source);
+    source.kill(0);
+    let put = async || Client::connect(&source.endpoints()[1..], None).await?.put("k", "", None).await;
+    wait_for("a leader", || block_on(put()).is_ok());
+    wait_for("the broken session", || errors(&standby).contains(&source.endpoints()[0]));
+    let (is_done, said) = takeover(&standby, &["--force"]);
+    assert!(!is_done && said.contains("the source still serves") && !writes(&standby), "{said}");
+}
