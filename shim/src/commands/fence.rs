@@ -72,7 +72,9 @@ pub(super) async fn connect_voters(
             continue;
         };
         let header = status.header.unwrap_or_default();
-        if header.cluster_id != cluster_id && id.is_none() {
+        if header.cluster_id != cluster_id && url == first.url {
+            return Err(format!("{url} is a proxy; list the members themselves in --endpoints"));
+        } else if header.cluster_id != cluster_id && id.is_none() {
             return Err(format!("--endpoints: {url} and {} belong to different clusters", first.url));
         }
         if let Some(at) = unreached.iter().position(|it| it.id == header.member_id && header.cluster_id == cluster_id) {

@@ -1,6 +1,6 @@
 //! What the event loop publishes to other tasks and threads.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 
 use detcd_core::clones::{Presence, Twin};
@@ -22,6 +22,8 @@ pub struct Published {
     auth_enabled: CachePadded<AtomicBool>,
     watchers: AtomicUsize,
     is_hash_urgent: AtomicBool,
+    /// See [`Node::damaged_values`].
+    pub(crate) damaged_values: AtomicU64,
     presence: Mutex<Option<Presence>>,
     /// The other process of this member for which this one must exit, and the peer that has reported it.
     yields_to: watch::Sender<Option<(NodeId, Twin)>>,
@@ -60,6 +62,7 @@ impl Published {
             auth_enabled,
             watchers: AtomicUsize::new(0),
             is_hash_urgent: AtomicBool::new(false),
+            damaged_values: AtomicU64::new(0),
             presence: Mutex::default(),
             yields_to: watch::Sender::default(),
             usage: Mutex::default(),
@@ -102,6 +105,7 @@ impl Published {
         self.publish_view(node.view());
         self.watchers.store(node.watcher_count(), Ordering::Relaxed);
         self.is_hash_urgent.store(node.is_hash_urgent(), Ordering::Relaxed);
+        self.damaged_values.store(node.damaged_values(), Ordering::Relaxed);
         self.publish_presence(node.presence());
     }
 

@@ -69,6 +69,12 @@ pub(crate) struct TakeoverResponse {
     pub takeover_urls: Vec<String>,
     #[prost(bool, tag = "11")]
     pub is_listening: bool,
+    /// Whether the cluster was a standby, and has been promoted.
+    #[prost(bool, tag = "12")]
+    pub is_promoted: bool,
+    /// The number of values that the member knows to be damaged.
+    #[prost(uint64, tag = "13")]
+    pub damaged_values: u64,
 }
 
 impl Services {
@@ -115,6 +121,8 @@ impl Services {
             lag_s: standby.and_then(|it| it.following()).unwrap_or_default().lag_s,
             takeover_urls: standby.iter().flat_map(|it| &it.settings.takeover_urls).map(ToString::to_string).collect(),
             is_listening: standby.is_some_and(|it| it.is_listening.load(Ordering::Relaxed)),
+            is_promoted: view.standby().is_none() && view.takes_over(),
+            damaged_values: self.calls.published().damaged_values.load(Ordering::Relaxed),
         })
     }
 

@@ -28,6 +28,21 @@ pub(crate) fn words(command: &str, has_shell: bool) -> io::Result<Vec<String>> {
     })
 }
 
+/// Fails if `command` cannot even start. Without a shell, its program must exist.
+pub(crate) fn check(command: &str) -> io::Result<()> {
+    let program = words(command, has_shell())?.swap_remove(0);
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let exists = match program.contains('/') {
+        true => fs().exists(Path::new(&program)),
+        false => std::env::split_paths(&path).any(|directory| fs().exists(&directory.join(&program))),
+    };
+    // A simulated host has programs, but no files for them.
+    if exists || environment::current().is_some() {
+        return Ok(());
+    }
+    Err(io::Error::other(format!("there is no {SHELL}, and no program `{program}`")))
+}
+
 /// Runs a command that shares this process's output, and fails unless it succeeds. Dropping the future kills it.
 pub(crate) async fn run(command: &str) -> io::Result<()> {
     let words = words(command, has_shell())?;

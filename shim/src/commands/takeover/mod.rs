@@ -66,16 +66,27 @@ async fn perform(host: &Host, args: &Takeover) -> Result<String, String> {
     if args.stop_command.is_none() && !(args.is_dry_run || args.undoes || args.is_forced) {
         return Err("usage: detcd takeover --stop-command COMMAND, --dry-run, --undo or --force".into());
     }
+    if let Some(command) = &args.stop_command
+        && !args.undoes
+    {
+        shell::check(command).map_err(|error| format!("--stop-command: {error}"))?;
+    }
     let standby = Standby::connect(&args.client.resolve(host)?).await?;
     let Some(state) = standby.report.state.clone() else {
-        return match args.undoes || args.is_dry_run {
-            true => Err(not_a_standby(&standby)),
-            false => Ok(format!("nothing to do: {} is not a standby, or has been promoted\n", standby.leader().url)),
+        let url = &standby.leader().url;
+        return if !standby.report.is_promoted {
+            Err(format!("{url} is not a standby, and has not taken over; --standby-of seeds only empty directories"))
+        } else if args.undoes || args.is_dry_run {
+            Err(format!(
+                "{url} is not a standby any more, and may have new writes: go back with `detcd migrate --save`"
+            ))
+        } else {
+            Ok(format!("nothing to do: {url} has been promoted\n"))
         };
     };
     let endpoints = args.source_endpoints.clone().unwrap_or_else(|| standby.report.source_endpoints.clone());
     let endpoints = ClientFlags { endpoints, ..args.client.clone() }.resolve(host);
-    let endpoints = endpoints.map_err(|why| why.replace("--endpoints", "--source-endpoints"))?;
+    let endpoints = endpoints.map_err(of_source)?;
     let advertised = if args.source_endpoints.is_some() { &[] } else { &state.source_urls[..] };
     let source = Source::new(endpoints, advertised, ClusterId(state.source));
     let run = Run { host, args, standby, state, source };
@@ -105,11 +116,9 @@ async fn perform(host: &Host, args: &Takeover) -> Result<String, String> {
     }
 }
 
-fn not_a_standby(standby: &Standby) -> String {
-    format!(
-        "{} is not a standby. If it has been promoted, it may have new writes: go back with `detcd migrate --save`",
-        standby.leader().url
-    )
+/// Names the source's flag in an error about endpoints.
+fn of_source(why: impl AsRef<str>) -> String {
+    why.as_ref().replace("--endpoints", "--source-endpoints")
 }
 
 impl Run<'_> {
@@ -135,8 +144,10 @@ impl Run<'_> {
             Ok((point, urls)) => return self.stop_and_promote(point, urls).await,
             Err(why) => why,
         };
-        let lifted =
-            if has_asked_for_drain { self.undo().await.map(drop) } else { self.source.lift_before(fence.next()).await };
+        let lifted = match has_asked_for_drain {
+            true => self.undo().await.map(drop),
+            false => self.source.lift_before(fence.next()).await.map(drop),
+        };
         Err(match lifted {
             Ok(()) => format!("{why}; the takeover is called off, and has left no fence"),
             Err(_) => format!("{why}; the source may be fenced: repeat this command, or run it with --undo"),
@@ -145,7 +156,7 @@ impl Run<'_> {
 
     /// Checks the conditions. Returns the voters of the source that answer.
     async fn check(&self, first: &Client, fence: Fence) -> Result<Vec<Client>, String> {
-        let (voters, unreached) = connect_voters(&self.source.named, first).await?;
+        let (voters, unreached) = connect_voters(&self.source.named, first).await.map_err(of_source)?;
         if unreached.len() >= voters.len() {
             return Err(format!("{} of the source did not answer; list them in --source-endpoints", names(&unreached)));
         } else if !unreached.is_empty() {
@@ -153,6 +164,8 @@ impl Run<'_> {
         }
         if !self.standby.unreached.is_empty() {
             return Err(format!("{} of the standby did not answer", names(&self.standby.unreached)));
+        } else if self.standby.damaged_values > 0 {
+            return Err("the standby has damaged values; wait for their repair, or seed it again".into());
         }
         let alarms = change_alarm(first, AlarmAction::Get, 0).await?;
         fence.check_alarms(&alarms)?;
@@ -250,6 +263,9 @@ impl Run<'_> {
         }
         self.run_stop_command().await.map_err(|why| format!("{why}; if the source is stopped, leave that flag out"))?;
         let revision = self.standby.step(Step::Force, None).await?.revision;
+        if let Err(why) = self.standby.wait_until_listening(self.host.now() + self.args.timeout).await {
+            say(format!("warning: {why}"));
+        }
         Ok(format!("promoted the standby, bumped its revision to {revision}, and marked it compacted\n{risks}"))
     }
 
@@ -257,11 +273,16 @@ impl Run<'_> {
     async fn undo(&self) -> Result<String, String> {
         let takeover = self.standby.step_anywhere(Step::Next).await?.takeover;
         let lifted = self.source.lift_before(self.fence_of(takeover)).await;
-        lifted.map_err(|why| {
+        let is_fenced = lifted.map_err(|why| {
             format!(
                 "the standby has released its addresses; start the source, and repeat this to lift its fence: {why}"
             )
         })?;
+        if is_fenced {
+            return Err("the source is still fenced, by another takeover or by this standby before it was seeded or \
+                forced; if no standby is drained or promoted, run `etcdctl alarm disarm`"
+                .into());
+        }
         Ok("called off: the source has no fence of this standby, which follows it again\n".into())
     }
 }

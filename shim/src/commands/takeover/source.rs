@@ -99,15 +99,18 @@ impl Source {
         Some(quota as i64)
     }
 
-    /// Lifts the fences that `fence` supersedes.
-    pub async fn lift_before(&self, fence: Fence) -> Result<(), String> {
+    /// Lifts the fences that `fence` supersedes. Returns whether another fence remains.
+    pub async fn lift_before(&self, fence: Fence) -> Result<bool, String> {
         let client = self.connect().await?;
+        let mut is_fenced = false;
         for alarm in change_alarm(&client, AlarmAction::Get, 0).await? {
             if fence.supersedes(&alarm) {
                 change_alarm(&client, AlarmAction::Deactivate, alarm.member_id).await?;
+            } else {
+                is_fenced |= Fence::of(&alarm).is_some();
             }
         }
-        Ok(())
+        Ok(is_fenced)
     }
 
     /// Waits until no member answers at `urls`.

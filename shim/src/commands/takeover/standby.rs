@@ -22,6 +22,8 @@ pub(super) struct Standby {
     pub report: TakeoverResponse,
     /// The `--takeover-listen-urls` of all voters.
     pub takeover_urls: Vec<String>,
+    /// The number of damaged values on all voters.
+    pub damaged_values: u64,
 }
 
 async fn call(client: &Client, step: Step, point: Option<TakeoverPoint>) -> Result<TakeoverResponse, String> {
@@ -41,10 +43,11 @@ impl Standby {
             reports.push(call(voter, Step::Report, None).await?);
         }
         let takeover_urls = reports.iter().flat_map(|report| report.takeover_urls.clone()).collect();
+        let damaged_values = reports.iter().map(|report| report.damaged_values).sum();
         let leader = reports.iter().position(|report| report.is_leader);
         let leader = leader.ok_or("the standby's leader did not answer; list it in --endpoints")?;
         let report = reports.swap_remove(leader);
-        Ok(Standby { endpoints: endpoints.clone(), voters, leader, unreached, report, takeover_urls })
+        Ok(Standby { endpoints: endpoints.clone(), voters, leader, unreached, report, takeover_urls, damaged_values })
     }
 
     pub fn leader(&self) -> &Client {

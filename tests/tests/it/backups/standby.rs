@@ -246,3 +246,21 @@ fn a_source_is_not_taken_for_lost_if_only_the_listed_member_is_down() {
     let (is_done, said) = takeover(&standby, &["--force"]);
     assert!(!is_done && said.contains("the source still serves") && !writes(&standby), "{said}");
 }
+
+#[test]
+fn a_takeover_fails_on_a_cluster_that_never_was_a_standby() {
+    let cluster = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
+    let (is_done, said) = takeover(&cluster, &["--stop-command", "true"]);
+    assert!(!is_done && said.contains("has not taken over"), "{said}");
+}
+
+#[test]
+fn an_undo_fails_if_it_leaves_the_fence_of_an_earlier_seed() {
+    let source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
+    let first = standby_of_first(&source);
+    let second = standby_of_first(&source);
+    let (is_done, said) = takeover(&first, &["--stop-command", "true", "--timeout", "200ms"]);
+    assert!(!is_done && !writes(&source), "{said}");
+    let (is_done, said) = takeover(&second, &["--undo"]);
+    assert!(!is_done && said.contains("still fenced") && !writes(&source), "{said}");
+}

@@ -149,7 +149,7 @@ impl Clusters<'_> {
         let mut result = Ok(String::new());
         for _ in 0..ATTEMPTS_MAX {
             result = self.run(flag).await;
-            if result.as_ref().err().is_none_or(|error| error.contains("is not a standby")) {
+            if result.as_ref().err().is_none_or(|error| error.contains("is not a standby any more")) {
                 return Ok(());
             }
             self.revive_all().await?;
