@@ -22,12 +22,14 @@ pub struct Feed {
 
 impl Feed {
     /// Begins after the standby's `revision`. Also returns the request that creates the watcher.
-    pub fn after(revision: Revision) -> (Feed, pb::WatchRequest) {
+    ///
+    /// `fragment` bounds the size of a response, but etcd's CPU time for a fragment is quadratic in its events.
+    pub fn after(revision: Revision, fragment: bool) -> (Feed, pb::WatchRequest) {
         let create = pb::WatchCreateRequest {
             key: "\0".into(),
             range_end: "\0".into(),
             start_revision: revision + 1,
-            fragment: true,
+            fragment,
             ..Default::default()
         };
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };

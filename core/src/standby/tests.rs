@@ -13,7 +13,7 @@ fn response(revisions: &[i64], fragment: bool) -> pb::WatchResponse {
 
 /// Returns each whole revision with its number of events, and the error that ends the feed.
 fn take_all(responses: Vec<pb::WatchResponse>) -> (Vec<(i64, usize)>, Option<String>) {
-    let (mut feed, _) = Feed::after(1);
+    let (mut feed, _) = Feed::after(1, true);
     let mut whole = Vec::new();
     let error = responses.into_iter().find_map(|response| feed.take(response, &mut whole).err());
     (whole.iter().map(|it| (it.revision, it.events.len())).collect(), error)

@@ -19,6 +19,7 @@ use detcd_core::types::{ClusterId, Revision};
 use detcd_core::{Instant, NodeStatus, Role};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use self::revisions::Watching;
 pub(crate) use self::snapshot::Snapshot;
 use self::upkeep::Upkeep;
 use crate::client::{CallError, Client, Endpoints};
@@ -80,8 +81,20 @@ pub(crate) struct Demand {
 /// Why a session has ended.
 enum Interruption {
     Retry(String),
+    /// A response of the watch has exceeded a size limit.
+    TooLarge(String),
+    /// The source has a revision that has not arrived in time.
+    Stalled(String),
     /// The source has proved that the standby cannot follow it.
     Stop(String),
+}
+
+impl From<Interruption> for String {
+    fn from(interruption: Interruption) -> String {
+        use Interruption::{Retry, Stalled, Stop, TooLarge};
+        let (Retry(why) | TooLarge(why) | Stalled(why) | Stop(why)) = interruption;
+        why
+    }
 }
 
 impl From<String> for Interruption {
@@ -101,6 +114,7 @@ struct Session<'a> {
     standby: &'a Standby,
     source: ClusterId,
     client: Client,
+    watching: Watching,
     /// The store's revision.
     applied: watch::Sender<Revision>,
     /// Whether the member of `client` computes a hash, which stops its applies.
@@ -226,15 +240,15 @@ impl Standby {
     async fn run_sessions(&self, demands: &mut mpsc::Receiver<Demand>) {
         let mut upkeep = Upkeep::new(self.calls.host().now());
         let mut pause = RETRY_PAUSE_MIN;
+        let mut watching = Watching::FIRST;
         loop {
-            let why = match self.run_session(&mut upkeep, demands).await {
-                Interruption::Retry(why) => why,
-                Interruption::Stop(why) => {
-                    // If this is lost, the next session finds the same reason.
-                    let _ = propose(&self.calls, StandbyChange::Stop(why.clone())).await;
-                    why
-                }
-            };
+            let interruption = self.run_session(watching, &mut upkeep, demands).await;
+            watching = watching.after(&interruption);
+            if let Interruption::Stop(why) = &interruption {
+                // If this is lost, the next session finds the same reason.
+                let _ = propose(&self.calls, StandbyChange::Stop(why.clone())).await;
+            }
+            let why = String::from(interruption);
             let now = self.calls.host().now();
             self.update_progress(|progress| {
                 progress.behind_since.get_or_insert(now);
@@ -245,8 +259,13 @@ impl Standby {
         }
     }
 
-    async fn run_session(&self, upkeep: &mut Upkeep, demands: &mut mpsc::Receiver<Demand>) -> Interruption {
-        let session = match self.connect().await {
+    async fn run_session(
+        &self,
+        watching: Watching,
+        upkeep: &mut Upkeep,
+        demands: &mut mpsc::Receiver<Demand>,
+    ) -> Interruption {
+        let session = match self.connect(watching).await {
             Ok(session) => session,
             Err(why) => return Interruption::Retry(why),
         };
@@ -260,7 +279,7 @@ impl Standby {
         }
     }
 
-    async fn connect(&self) -> Result<Session<'_>, String> {
+    async fn connect(&self, watching: Watching) -> Result<Session<'_>, String> {
         health::read(&self.calls, false).await.map_err(own_error)?;
         let state = self.calls.view().standby().cloned().ok_or_else(|| own_error(Status::NotStandby))?;
         if !state.stop_reason.is_empty() {
@@ -270,7 +289,7 @@ impl Standby {
         let source = ClusterId(state.source);
         let (client, _) = source::connect(&self.endpoints, Some(source)).await?;
         let applied = watch::Sender::new(self.calls.view().revision());
-        Ok(Session { standby: self, source, client, applied, is_hashing: AtomicBool::new(false) })
+        Ok(Session { standby: self, source, client, watching, applied, is_hashing: AtomicBool::new(false) })
     }
 
     /// The node would hold the first revisions until then, and let later ones overtake them.

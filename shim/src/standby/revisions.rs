@@ -10,6 +10,7 @@ use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::{self as pb, StandbyChange};
 use detcd_core::standby::Feed;
 use detcd_core::types::Revision;
+use detcd_wire::grpc::Code;
 use futures_util::stream::{self, FuturesOrdered, StreamExt as _};
 use prost::Message as _;
 
@@ -23,8 +24,34 @@ const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A member of the source is given up if it serves no read for this long, or sends no revision although it has some.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The wait for a revision doubles up to this, in case a response takes long to build or to arrive.
+const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(160);
+/// A longer response ends the session, and the next session asks for fragments.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// An idle source sends nothing, and the probes notice a dead one.
 const WATCH_TIMEOUT: Duration = Duration::from_hours(24);
+
+/// How a session watches, given how the sessions before it have ended.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Watching {
+    uses_fragments: bool,
+    revision_timeout: Duration,
+}
+
+impl Watching {
+    pub const FIRST: Watching = Watching { uses_fragments: false, revision_timeout: STALL_TIMEOUT };
+
+    /// Returns the settings for the session after an interruption.
+    pub fn after(self, interruption: &Interruption) -> Watching {
+        match interruption {
+            Interruption::TooLarge(_) => Watching { uses_fragments: true, ..self },
+            Interruption::Stalled(_) => {
+                Watching { uses_fragments: false, revision_timeout: STALL_TIMEOUT_MAX.min(self.revision_timeout * 2) }
+            }
+            Interruption::Retry(_) | Interruption::Stop(_) => Watching::FIRST,
+        }
+    }
+}
 
 impl Session<'_> {
     /// Opens a watch stream with one request.
@@ -36,9 +63,10 @@ impl Session<'_> {
 
     /// Proposes each revision as one entry, without waiting for the one before it.
     pub(super) async fn copy_revisions(&self) -> Result<Infallible, Interruption> {
-        let (mut feed, request) = Feed::after(*self.applied.borrow());
+        let (mut feed, request) = Feed::after(*self.applied.borrow(), self.watching.uses_fragments);
         let mut responses = self.watch(&request).await?;
         responses.timeout = WATCH_TIMEOUT;
+        responses.bytes_max = RESPONSE_BYTES_MAX;
         let mut unproposed: VecDeque<pb::SourceRevision> = VecDeque::new();
         let mut in_flight = FuturesOrdered::new();
         let mut in_flight_bytes = 0;
@@ -81,7 +109,11 @@ impl Session<'_> {
         response: Result<Option<pb::WatchResponse>, CallError>,
         whole: &mut Vec<pb::SourceRevision>,
     ) -> Result<(), Interruption> {
-        let response = response?.ok_or_else(|| format!("{}: the watch has ended", self.client.url))?;
+        let response = match response {
+            Err(error) if error.code == Code::ResourceExhausted => return Err(Interruption::TooLarge(error.into())),
+            response => response?,
+        };
+        let response = response.ok_or_else(|| format!("{}: the watch has ended", self.client.url))?;
         let canceled = response.canceled.then(|| response.cancel_reason.clone());
         feed.take(response, whole).map_err(Interruption::Stop)?;
         canceled.map_or(Ok(()), |why| Err(format!("{}: the watch was canceled: {why}", self.client.url).into()))
@@ -118,14 +150,14 @@ impl Session<'_> {
         let began = host.now();
         let own = *self.applied.borrow();
         self.standby.update_progress(|progress| _ = progress.behind_since.get_or_insert(began));
-        let header = self.unless_stalled(self.client.current()).await;
+        let header = self.unless_stalled(STALL_TIMEOUT, self.client.current()).await;
         let header = header.ok_or_else(|| format!("{}: timed out", self.client.url))??;
         if header.cluster_id != self.source.0 {
             return Err(format!("{} now belongs to cluster {:x}", self.client.url, header.cluster_id).into());
         } else if header.revision < own {
             return Err(Interruption::Stop(format!("the source went back from revision {own} to {}", header.revision)));
         }
-        self.reach(header.revision).await?;
+        self.reach(header.revision).await.map_err(Interruption::Stalled)?;
         self.standby.update_progress(|progress| {
             progress.lag = host.now() - began;
             progress.behind_since = None;
@@ -134,12 +166,12 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Returns `None` after [`STALL_TIMEOUT`], or later if the standby's own call of `HashKV` has held the member up.
-    async fn unless_stalled<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+    /// Returns `None` after `timeout`, or later if the standby's own call of `HashKV` has held the member up.
+    async fn unless_stalled<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
         let mut future = pin!(future);
         loop {
             let was_hashing = self.is_hashing.load(Ordering::Relaxed);
-            let output = self.standby.calls.host().within(STALL_TIMEOUT, &mut future).await;
+            let output = self.standby.calls.host().within(timeout, &mut future).await;
             if output.is_some() || !(was_hashing || self.is_hashing.load(Ordering::Relaxed)) {
                 return output;
             }
@@ -148,12 +180,27 @@ impl Session<'_> {
 
     /// Waits until the store has `revision`, for as long as it advances.
     pub(super) async fn reach(&self, revision: Revision) -> Result<(), String> {
+        let timeout = self.watching.revision_timeout;
         let mut applied = self.applied.subscribe();
         while *applied.borrow_and_update() < revision {
-            if self.unless_stalled(applied.changed()).await.is_none() {
-                return Err(format!("no revision of {} was applied for {STALL_TIMEOUT:?}", self.client.url));
+            if self.unless_stalled(timeout, applied.changed()).await.is_none() {
+                return Err(format!("no revision of {} was applied for {timeout:?}", self.client.url));
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fragments_follow_only_a_long_response_and_each_stall_doubles_the_wait() {
+        let long = Watching::FIRST.after(&Interruption::TooLarge(String::new()));
+        assert_eq!([Watching::FIRST.uses_fragments, long.uses_fragments], [false, true]);
+        let stalled = long.after(&Interruption::Stalled(String::new()));
+        assert_eq!(stalled, Watching { uses_fragments: false, revision_timeout: 2 * STALL_TIMEOUT });
+        assert_eq!(stalled.after(&Interruption::Retry(String::new())), Watching::FIRST);
     }
 }

@@ -15,7 +15,7 @@ use detcd_core::types::{LeaseId, Revision};
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 
-use super::{Demand, Interruption, Session, Snapshot, Work, own_error, propose, source};
+use super::{Demand, Session, Snapshot, Work, own_error, propose, source};
 
 /// How often the TTLs of new leases are fetched.
 const TICK: Duration = Duration::from_secs(1);
@@ -46,13 +46,6 @@ pub(super) struct Upkeep {
     /// The errors of the last poll and of the last comparison.
     poll_error: Option<String>,
     compare_error: Option<String>,
-}
-
-impl From<Interruption> for String {
-    fn from(interruption: Interruption) -> String {
-        let (Interruption::Retry(why) | Interruption::Stop(why)) = interruption;
-        why
-    }
 }
 
 impl Upkeep {
@@ -252,7 +245,7 @@ impl Session<'_> {
             Err(error) if error.is(Status::Compacted) => {}
             result => return Ok(result.map(drop)?),
         }
-        let mut responses = self.watch(&Feed::after(revision - 1).1).await?;
+        let mut responses = self.watch(&Feed::after(revision - 1, true).1).await?;
         while let Some(response) = responses.next().await? {
             if response.compact_revision > 0 {
                 return self.compact(response.compact_revision).await;

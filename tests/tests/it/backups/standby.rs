@@ -108,7 +108,7 @@ fn etcds_keys_are_undeleted_from_the_archive_of_its_standby_which_then_takes_its
     let standby = standby_of(&source, 1, &flags);
     wait_for("a base", || metric(&standby, "detcd_archive_revision") > 0);
     let revision = with_client(&source, async |client| {
-        // One revision of 3 MB, which exceeds a request and comes in fragments.
+        // One revision of 3 MB, which exceeds a request.
         for number in 0..3 {
             client.put(format!("large {number} {}", "k".repeat(1 << 20)), "", None).await.expect("it writes");
         }
@@ -263,4 +263,20 @@ fn an_undo_fails_if_it_leaves_the_fence_of_an_earlier_seed() {
     assert!(!is_done && !writes(&source), "{said}");
     let (is_done, said) = takeover(&second, &["--undo"]);
     assert!(!is_done && said.contains("still fenced") && !writes(&source), "{said}");
+}
+
+#[test]
+fn a_standby_catches_up_with_more_than_fits_into_one_response() {
+    let Some(program) = etcd::peer("a standby with a large backlog") else { return };
+    let source = Cluster::start(&sole(&program)).expect("it comes up");
+    let mut standby = standby_of_first(&source);
+    standby.kill(0);
+    let revision = with_client(&source, async |client| {
+        for _ in 0..70 {
+            client.put("large", vec![0; 1 << 20], None).await.expect("it writes");
+        }
+        client.put("last", "", None).await.expect("it writes").header().expect("a header").revision()
+    });
+    standby.restart(0).expect("it restarts");
+    wait_for_revision(&standby, revision);
 }
