@@ -88,7 +88,9 @@ impl Endpoints {
         let (sender, connection) = connected.map_err(|error| CallError::new(url, error))?;
         let (host, login, task) =
             (self.host.clone(), self.login.clone(), self.host.spawn(async { drop(connection.await) }));
-        let client = Client { host, url: url.clone(), sender, login, token: Mutex::default(), _connection: task };
+        let url = url.clone();
+        let token = Mutex::default();
+        let client = Client { host, url, timeout: RESPONSE_TIMEOUT, sender, login, token, _connection: task };
         client.log_in().await?;
         Ok(client)
     }
@@ -168,6 +170,8 @@ type Requests = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>
 pub(crate) struct Client {
     host: Host,
     pub url: Url,
+    /// How long each piece of a response may take.
+    pub timeout: Duration,
     sender: SendRequest<Requests>,
     login: Option<(String, String)>,
     token: Mutex<Option<String>>,
@@ -280,7 +284,7 @@ impl Client {
         }
         let exchange = async {
             let request = request.body(StreamBody::new(requests.map(frame).boxed())).map_err(io::Error::other)?;
-            let response = self.host.within(RESPONSE_TIMEOUT, self.sender.clone().send_request(request)).await;
+            let response = self.host.within(self.timeout, self.sender.clone().send_request(request)).await;
             response.ok_or_else(timed_out)?.map_err(cause)
         };
         let (head, body) = exchange.await.map_err(|error: io::Error| CallError::new(&self.url, error))?.into_parts();
@@ -297,7 +301,7 @@ impl Client {
             body,
             buffer: BytesMut::new(),
             bytes_max: usize::MAX,
-            timeout: RESPONSE_TIMEOUT,
+            timeout: self.timeout,
             trailers: head.headers,
             message: PhantomData,
         })

@@ -32,7 +32,7 @@ const COMPARE_ATTEMPTS: usize = 3;
 /// The pause after a snapshot or a failed comparison is this many times as long as it took.
 const PAUSE_FACTOR: u32 = 10;
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(60);
-const TTL_CALLS_MAX: usize = 64;
+const TTL_CALLS_MAX: usize = 256;
 const LEASES_PER_ENTRY_MAX: usize = 1000;
 
 /// What a leader remembers across its sessions.

@@ -174,7 +174,7 @@ impl Run<'_> {
         }
         let source = self.source.statuses(&voters).await?;
         agreement::check(&voters, if self.args.is_dry_run { Depth::Hashes } else { Depth::Counts }).await?;
-        let report = self.standby.step(if self.args.is_dry_run { Step::Compare } else { Step::Prepare }, None).await?;
+        let report = self.standby.long_step(if self.args.is_dry_run { Step::Compare } else { Step::Prepare }).await?;
         let standby = report.state.as_ref().ok_or(Status::NotStandby.message())?;
         let lag = Duration::try_from_secs_f64(report.lag_s).unwrap_or(Duration::MAX);
         let unmet = Conditions { standby, alarms: &report.alarms, lag, source: &source }.unmet();

@@ -11,6 +11,8 @@ use crate::commands::fence::connect_voters;
 use crate::grpc::standby::{Step, TAKEOVER, TakeoverRequest, TakeoverResponse};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The check of a takeover hashes the store, and asks the source for the TTL of each lease.
+const CHECK_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// The voters of the standby.
 pub(super) struct Standby {
@@ -57,6 +59,13 @@ impl Standby {
     /// Takes a step on the member that was the leader at the start.
     pub async fn step(&self, step: Step, point: Option<TakeoverPoint>) -> Result<TakeoverResponse, String> {
         call(self.leader(), step, point).await
+    }
+
+    /// Like [`Standby::step`], for a step before the fence whose duration grows with the data.
+    pub async fn long_step(&self, step: Step) -> Result<TakeoverResponse, String> {
+        let mut client = self.endpoints.connect(&self.leader().url).await?;
+        client.timeout = CHECK_TIMEOUT;
+        call(&client, step, None).await
     }
 
     /// Takes a step on any member that works now.
