@@ -44,6 +44,7 @@ impl Services {
         let queue =
             queue.ok_or_else(|| Status::new(Code::FailedPrecondition, "the member runs without --archive-url"))?;
         crate::driver::health::read(&self.calls, false).await.map_err(status::to_grpc)?;
+        self.catch_up_with_source().await?;
         let services = Arc::clone(&self);
         Ok(Produced::spawn(self.calls.host(), move |responses| async move {
             tokio::select! {

@@ -77,6 +77,10 @@ pub(crate) struct TakeoverResponse {
     pub damaged_values: u64,
 }
 
+fn refusal(why: String) -> Status {
+    Status::new(Code::FailedPrecondition, why)
+}
+
 impl Services {
     /// Lets root take over through this member's standby task.
     pub(crate) fn serve_standby(&self, standby: Arc<Standby>) {
@@ -127,9 +131,18 @@ impl Services {
     }
 
     async fn demand(&self, work: Work) -> Result<(), Status> {
-        let refusal = |why: String| Status::new(Code::FailedPrecondition, why);
-        let standby = self.standby.get().ok_or_else(|| refusal("the member runs without --standby-of".into()))?;
-        standby.demand(work).await.map_err(refusal)
+        self.standby_task()?.demand(work).await.map_err(refusal)
+    }
+
+    /// On a standby, waits until the member has all writes that its source has acknowledged.
+    pub(super) async fn catch_up_with_source(&self) -> Result<(), Status> {
+        let Some(state) = self.calls.view().standby().cloned() else { return Ok(()) };
+        let caught_up = self.standby_task()?.catch_up(&state).await;
+        caught_up.map_err(|why| refusal(format!("the standby may lack writes of its source: {why}")))
+    }
+
+    fn standby_task(&self) -> Result<&Arc<Standby>, Status> {
+        self.standby.get().ok_or_else(|| refusal("the member runs without --standby-of".into()))
     }
 
     /// Adds the lag to the status of a standby's leader.

@@ -6,6 +6,7 @@ use std::path::Path;
 use detcd_core::archive::{Archive, ReadError, Selected, Target};
 use detcd_core::backup::{BackupWriter, Inspected, Revisions};
 use detcd_core::encryption::Keyring;
+use detcd_core::state_machine::PLACEHOLDER_TTL_S;
 use detcd_core::types::{NodeId, Revision, Term};
 use detcd_core::{Member, NodeConfig, StoreView};
 use sha2::{Digest as _, Sha256};
@@ -88,8 +89,32 @@ pub(crate) fn from_archive(archive: &mut Archive<'_>, target: Target) -> Result<
         _ => error.to_string(),
     })?;
     let problems = archive.problems();
-    let warnings = problems.iter().map(ToString::to_string).chain(archive.caveat().map(String::from)).collect();
+    let mut warnings = Vec::from_iter(problems.iter().map(ToString::to_string));
+    warnings.extend(archive.caveat().map(String::from));
+    warnings.extend(caveats_of_standby(&view, target));
     Ok(Archived { view, selected, warnings })
+}
+
+/// Returns the ways in which a state from a standby's archive may differ from the source's.
+fn caveats_of_standby(view: &StoreView, target: Target) -> Vec<String> {
+    let Some(state) = view.standby() else { return Vec::new() };
+    let mut caveats = Vec::new();
+    if state.differs || !state.stop_reason.is_empty() {
+        caveats.push(format!("it was archived by a {}", detcd_core::standby::describe(state)));
+    }
+    if matches!(target, Target::Time(_)) {
+        caveats.push(format!(
+            "a standby records when it got each revision; if it lagged or was down, the source was beyond revision {}",
+            view.revision()
+        ));
+    }
+    let leases = view.leases().filter(|id| view.lease_ttl_s(*id) == Some(PLACEHOLDER_TTL_S)).count();
+    if leases > 0 {
+        caveats.push(format!(
+            "{leases} lease(s) have a TTL of {PLACEHOLDER_TTL_S} s, which a standby assumes for a new lease at first"
+        ));
+    }
+    caveats
 }
 
 /// Returns a warning if the target is a time after the archive's end.

@@ -34,8 +34,9 @@ use crate::os::host::Host;
 /// The pause after a session doubles between these, until one has caught up.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
-const VERSION_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A member's part in following the source.
 pub(crate) struct Standby {
@@ -179,6 +180,22 @@ impl Standby {
         result.await.unwrap_or_else(|_| Err("the standby has lost its leader or its source meanwhile".into()))
     }
 
+    /// Waits until this member has all that the source has now.
+    pub async fn catch_up(&self, state: &pb::StandbyState) -> Result<(), String> {
+        if state.differs || !state.stop_reason.is_empty() {
+            return Err(detcd_core::standby::describe(state));
+        }
+        let (client, _) = source::connect(&self.endpoints, Some(ClusterId(state.source))).await?;
+        let revision = client.current().await?.revision;
+        let host = self.calls.host();
+        let reached = async {
+            while self.calls.view().revision() < revision {
+                host.sleep(POLL_INTERVAL).await;
+            }
+        };
+        host.within(CATCH_UP_TIMEOUT, reached).await.ok_or(format!("it has not reached revision {revision}"))
+    }
+
     /// Returns how the standby keeps up, if this member follows the source.
     pub fn following(&self) -> Option<Following> {
         let now = self.calls.host().now();
@@ -297,7 +314,7 @@ impl Standby {
         let host = self.calls.host();
         let agreed = async {
             while !detcd_core::standby::can_follow(&self.calls.view()) {
-                host.sleep(VERSION_INTERVAL).await;
+                host.sleep(POLL_INTERVAL).await;
             }
         };
         host.within(VERSION_TIMEOUT, agreed).await.ok_or("not all members of the standby have started yet".into())

@@ -141,7 +141,10 @@ fn etcds_keys_are_undeleted_from_the_archive_of_its_standby_which_then_takes_its
 #[test]
 fn a_standby_stops_for_good_at_a_revision_that_its_source_has_compacted() {
     let source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
-    let mut standby = standby_of(&source, 1, &[]);
+    let archive = source.folder().join("archive");
+    let mut standby = standby_of(&source, 1, &["--archive-url", text(&archive)]);
+    let archive_now = |standby: &Cluster| detcd(&["archive-now", "--endpoints", &standby.endpoints()[0]]);
+    assert!(archive_now(&standby).0);
     standby.kill(0);
     with_client(&source, fill);
     standby.restart(0).expect("it restarts");
@@ -150,6 +153,11 @@ fn a_standby_stops_for_good_at_a_revision_that_its_source_has_compacted() {
     for said in [said, errors(&standby)] {
         assert!(!is_done && said.contains("the source has compacted revision 2"), "{said}");
     }
+    let (is_done, said) = archive_now(&standby);
+    assert!(!is_done && said.contains("may lack writes of its source"), "{said}");
+    let saved = source.folder().join("saved");
+    let (_, said) = detcd(&["verify", text(&archive), "--time", "2100-01-01T00:00:00Z", "--save", text(&saved)]);
+    assert!(said.contains("a standby records when it got each revision"), "{said}");
     assert!(writes(&source));
 }
 
