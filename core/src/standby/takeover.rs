@@ -22,6 +22,9 @@ const FENCE_MARK: u64 = 0x746b;
 const FIELD_BITS: u32 = 24;
 const FIELD_MASK: u64 = (1 << FIELD_BITS) - 1;
 
+/// The member ID of the CORRUPT alarm with which `detcd migrate` stops writes: "migrate" in ASCII.
+pub const MIGRATION_FENCE_ID: u64 = 0x6d_6967_7261_7465;
+
 /// A CORRUPT alarm in the source, for a member ID that does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fence {

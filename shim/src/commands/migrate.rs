@@ -10,6 +10,7 @@ use detcd_core::backup::{Restored, Revisions, Source, hash_kv_in_etcd, restore_w
 use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
 use detcd_core::standby::takeover::Fence;
+use detcd_core::standby::takeover::MIGRATION_FENCE_ID;
 use detcd_core::types::{ClusterId, NodeId, Revision, Term};
 use detcd_core::{Member, NodeConfig, StoreView};
 use futures_util::StreamExt as _;
@@ -31,9 +32,6 @@ use crate::recovery::examined::Examined;
 use crate::recovery::newest::{Selection, names};
 use crate::recovery::point_in_time::save;
 use crate::recovery::restore::check_checksum;
-
-/// The member ID of the alarm: "migrate" in ASCII.
-const FENCE_ID: u64 = 0x6d_6967_7261_7465;
 
 /// Migrates, or undoes a migration. Returns the next steps, or a one-line error.
 pub fn migrate(args: &Migrate) -> Result<String, String> {
@@ -60,7 +58,7 @@ async fn perform(host: &Host, args: &Migrate) -> Result<String, String> {
 
 /// Raises, clears or lists the fence. Returns the CORRUPT alarms of the response.
 async fn alarm(client: &Client, action: AlarmAction) -> Result<Vec<pb::AlarmMember>, CallError> {
-    let mut alarms = change_alarm(client, action, FENCE_ID).await?;
+    let mut alarms = change_alarm(client, action, MIGRATION_FENCE_ID).await?;
     alarms.retain(|alarm| alarm.alarm() == AlarmType::Corrupt);
     Ok(alarms)
 }
@@ -70,7 +68,7 @@ async fn begin(endpoints: &Endpoints, file: &Path) -> Result<String, String> {
     let alarms = alarm(&voters[0], AlarmAction::Get).await?;
     if alarms.iter().any(|alarm| Fence::of(alarm).is_some()) {
         return Err("a takeover has fenced this cluster; finish it, or run `detcd takeover --undo`".into());
-    } else if let Some(real) = alarms.iter().find(|alarm| alarm.member_id != FENCE_ID) {
+    } else if let Some(real) = alarms.iter().find(|alarm| alarm.member_id != MIGRATION_FENCE_ID) {
         return Err(format!("member {:x} has a CORRUPT alarm; repair the cluster first", real.member_id));
     }
     let is_repeated = !alarms.is_empty();
@@ -229,7 +227,7 @@ fn next_steps(standing: &Standing, file: &Path) -> String {
 
 async fn undo(endpoints: &Endpoints, args: &Migrate) -> Result<String, String> {
     let client = endpoints.connect_any().await?;
-    if alarm(&client, AlarmAction::Get).await?.iter().all(|alarm| alarm.member_id != FENCE_ID) {
+    if alarm(&client, AlarmAction::Get).await?.iter().all(|alarm| alarm.member_id != MIGRATION_FENCE_ID) {
         let status: pb::StatusResponse = client.call("Maintenance/Status", &pb::StatusRequest {}).await?;
         return match status.detcd {
             Some(_) => Err(format!("{} is detcd, and not fenced; stop it, and start the old members", client.url)),

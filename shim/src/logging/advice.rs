@@ -11,6 +11,10 @@ pub const FREE_SPACE: &str =
 pub const REPLACE_MEMBER: &str = "replace the member that `etcdctl alarm list` names, then run \
     `etcdctl alarm disarm`; if it names none, no quorum has the same data, so restore one backup on all members";
 
+/// What to do about the CORRUPT alarm that stops the writes of a cluster which is being replaced.
+pub const KEEP_FENCE: &str = "nothing is corrupt: `detcd migrate` or `detcd takeover` has stopped the writes; to call \
+    that off, run the same command with --undo";
+
 /// What to do after the loss of a quorum.
 pub const FORCE_ADVICE: &str =
     "stop all members, and start the one that `detcd verify DIR...` names with --force-new-cluster";

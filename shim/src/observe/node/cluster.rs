@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use detcd_core::digest::Digest;
 use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType, Member};
+use detcd_core::standby::takeover::{Fence, MIGRATION_FENCE_ID};
 use detcd_core::types::{NodeId, Term};
 use detcd_core::voters::Binding;
 use detcd_core::{Mark, Note, Readiness, Role};
 
-use crate::logging::advice::{FREE_MEMORY, FREE_SPACE, REPLACE_MEMBER};
+use crate::logging::advice::{FREE_MEMORY, FREE_SPACE, KEEP_FENCE, REPLACE_MEMBER};
 use crate::logging::{limited, name_of};
 use crate::metrics::NodeMetrics;
 use crate::os::environment::Step;
@@ -263,6 +264,7 @@ impl ClusterObserver {
         let disarmed = before.iter().filter(|alarm| !self.alarms.contains(alarm)).map(|alarm| (alarm, false));
         for (alarm, is_raised) in raised.chain(disarmed) {
             let (from, kind) = (NodeId(alarm.member_id), AlarmType::try_from(alarm.alarm).ok());
+            let is_fence = Fence::of(alarm).is_some() || alarm.member_id == MIGRATION_FENCE_ID;
             let (alarm, name) = (kind.map_or("UNKNOWN", |kind| kind.as_str_name()), name_of(step.view, from));
             self.metrics.alarms.with_label_values(&[from.to_string().as_str(), alarm]).set(i64::from(is_raised));
             if !is_raised {
@@ -272,6 +274,7 @@ impl ClusterObserver {
             let next_step = match kind {
                 Some(AlarmType::Nospace) => FREE_SPACE,
                 Some(AlarmType::Nomemory) => FREE_MEMORY,
+                Some(AlarmType::Corrupt) if is_fence => KEEP_FENCE,
                 Some(AlarmType::Corrupt) => REPLACE_MEMBER,
                 _ => "run `etcdctl alarm disarm`",
             };
