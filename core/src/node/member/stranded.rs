@@ -100,7 +100,8 @@ impl Member {
     /// Returns whether the member has applied all that is committed, or is getting there without waiting for I/O.
     fn is_applying(&self) -> bool {
         let applied = self.store.applied();
-        let has_work = !self.store.unapplied.is_empty() && !self.log.is_syncing_commit();
+        let waits_for_disk = self.log.is_syncing_commit() || self.store.waits_for_values();
+        let has_work = !self.store.unapplied.is_empty() && !waits_for_disk;
         applied != self.stranding.applied || applied >= self.leader_commit() || has_work
     }
 
