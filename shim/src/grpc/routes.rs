@@ -1,12 +1,13 @@
 //! The routing table, which maps each gRPC method and JSON gateway path to its implementation.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use bytes::Bytes;
 use detcd_core::api::{self, Request, Response};
-use detcd_core::locks;
 use detcd_core::proto::v3lockpb;
+use detcd_core::{Phase, locks};
 use detcd_wire::grpc::{Status, decode};
 use detcd_wire::{Body, Call, CallResponse, Messages, Method, Reply, Report, RequestCount, Service};
 use futures_util::future::Either;
@@ -23,7 +24,7 @@ use super::stream_stats::StreamStats;
 use super::{CallMetadata, Services};
 use crate::config::Config;
 use crate::config::security::Access;
-use crate::driver::calls::Answered;
+use crate::driver::calls::{Answered, Calls};
 use crate::load::Sources;
 use crate::metrics::{MethodInfo, Metrics, READ_ONLY_TXN};
 use crate::net::cors::AllowedOrigin;
@@ -383,7 +384,7 @@ impl Routes {
             Either::Left(Box::pin(Arc::clone(console).answer(request)))
         } else if self.serves_gateway && gateway::call(path).is_some() {
             Either::Right(match self.takes_calls() {
-                false => Either::Left(std::future::ready(gateway::refused(&to_grpc(api::Status::Stopped)))),
+                false => Either::Left(Box::pin(self.answer_once_loaded(request))),
                 true => Either::Right(Arc::clone(&self.gateway).answer(request)),
             })
         } else {
@@ -391,6 +392,32 @@ impl Routes {
         };
         Either::Left(answer.map(crate::net::http::boxed))
     }
+
+    /// Serves a call of the gateway on a member that takes no calls now. As in etcd, the call waits for a member that
+    /// is starting, because HTTP clients do not try another endpoint by themselves.
+    fn answer_once_loaded(
+        &self,
+        request: http::Request<Body>,
+    ) -> impl Future<Output = axum::response::Response> + Send + use<> {
+        let calls = Arc::clone(&self.services.calls);
+        let gateway = Arc::clone(&self.gateway);
+        async move {
+            let mut status = calls.published().status();
+            let loaded = async { drop(status.wait_for(|it| !matches!(it.phase, Phase::Loading { .. })).await) };
+            calls.host().within(LOADING_TIMEOUT, loaded).await;
+            match takes_calls(&calls) {
+                true => gateway.answer(request).await,
+                false => gateway::refused(&to_grpc(api::Status::Stopped)),
+            }
+        }
+    }
+}
+
+/// How long a call of the gateway waits for a member that is loading its data.
+const LOADING_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn takes_calls(calls: &Calls) -> bool {
+    calls.status().phase.takes_part() && !calls.awaits_auth() && !calls.is_disconnecting()
 }
 
 impl Service for Routes {
@@ -428,8 +455,7 @@ impl Service for Routes {
     }
 
     fn takes_calls(&self) -> bool {
-        let calls = &self.services.calls;
-        calls.status().phase.takes_part() && !calls.awaits_auth() && !calls.is_disconnecting()
+        takes_calls(&self.services.calls)
     }
 
     async fn disconnects(&self) {

@@ -1,6 +1,9 @@
 //! Tests when empty members found a cluster, and when they wait (docs/reference/start-rules.md).
 
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::http1::Request;
@@ -267,4 +270,20 @@ fn the_empty_marker_of_an_older_release_does_not_lapse() {
     (1..3).for_each(|place| cluster.launch(place).expect("it starts"));
     wait_for_log(&cluster, 0, &format!("is empty; {}: is empty", cluster.members()[2].peer_url()));
     assert!(marker.exists());
+}
+
+#[test]
+fn a_call_of_the_gateway_waits_for_a_starting_member() {
+    let mut cluster = three();
+    cluster.launch(0).expect("it starts");
+    let port = cluster.members()[0].client_port();
+    wait_for("the port", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
+    let began = Instant::now();
+    stream.write_all(&Request::http10("POST /v3/kv/range").body(r#"{"key":"aw=="}"#).to_bytes()).expect("it reads");
+    let response = std::thread::spawn(move || (std::io::read_to_string(stream).expect("text"), began.elapsed()));
+    cluster.start_all().expect("they bootstrap");
+    let (response, waited) = response.join().expect("it reads");
+    // On a busy machine, the start may take longer than the call waits.
+    assert!(response.contains("200 OK") || waited >= Duration::from_secs(5), "{response}");
 }
