@@ -10,8 +10,6 @@ console: true
 resources:
   limits: {memory: 2Gi}
 spreading: {required: true, topologyKey: topology.kubernetes.io/zone}
-leaderPriorities: [2, 1, 0]
-disconnectWhenStranded: true
 extraArgs: [--bcrypt-cost=4]
 extraVolumes:
 - {name: archive, persistentVolumeClaim: {claimName: archive}}

@@ -74,6 +74,7 @@ spec:
   replicas: 3
   # The first member cannot become ready without a quorum.
   podManagementPolicy: Parallel
+  minReadySeconds: 35
   selector:
     matchLabels: {app.kubernetes.io/name: detcd}
   template:

@@ -15,6 +15,8 @@ from kubelet import Kubelet, Pod
 HELM = Path(__file__).resolve().parent.with_name("helm")
 # Argo CD renders the chart without the cluster, and can apply it on the server side.
 DEPLOYERS = ("helm", "kubectl", "argo")
+# The released chart rejects these. This cluster's DNS caches nothing, so a rollout need not wait.
+NEW_VALUES: Object = {"leaderPriorities": [2, 1, 0], "disconnectWhenStranded": True, "minReadySeconds": 0}
 SELECTOR = "--selector=app.kubernetes.io/name=detcd"
 
 
@@ -30,7 +32,7 @@ class Release:
         self.namespace = namespace
         self.deployer = deployer
         self.chart = HELM / "detcd"
-        self.values: Object = {"replicas": 3, "image": {"tag": "current"}}
+        self.values: Object = {"replicas": 3, "image": {"tag": "current"}} | NEW_VALUES
         folder = kubelet.cluster.folder / namespace
         ca = certify(folder / "ca")
         members = certify(folder / "members", ca, f"DNS:*.detcd-members.{namespace}.svc")

@@ -23,6 +23,9 @@ founders: 3
 bootstrap: true
 # How long a surplus pod may wait for its removal.
 terminationGracePeriodSeconds: 300
+# How long a rollout waits after a pod is ready. It must exceed the time for which the cluster's DNS caches a pod's old
+# address, or the restarted pods may not reach each other when the next pod stops.
+minReadySeconds: 35
 
 rbac:
   # Creates a Role with which the members get their StatefulSet. Without that right, they neither bootstrap nor shrink.

@@ -27,6 +27,11 @@ def test_the_pods_do_not_depend_on_the_replicas_or_users():
     assert pod(f"{ALL},replicas=1") == pod(f"{ALL},replicas=5,auth.users[0].name=app")
 
 
+@pytest.mark.parametrize(("values", "seconds"), [("", 35), ("minReadySeconds=null", 35), ("minReadySeconds=0", 0)])
+def test_a_rollout_outwaits_the_dns_cache_even_with_the_values_of_an_older_release(values, seconds):
+    assert stateful_set(values)["spec"]["minReadySeconds"] == seconds
+
+
 @pytest.mark.parametrize(("values", "name"), [("nameOverride=db", "shop-db"), ("fullnameOverride=db", "db")])
 def test_all_objects_have_the_name_and_the_common_labels_but_no_selector_has(values, name):
     values = f"{ALL},{values},commonLabels.team=a"

@@ -26,6 +26,7 @@ spec:
   replicas: {{ .Values.replicas }}
   # The first member cannot become ready without a quorum.
   podManagementPolicy: Parallel
+  minReadySeconds: {{ ternary .Values.minReadySeconds 35 (hasKey .Values "minReadySeconds") | int }}
   selector:
     matchLabels: {{ include "detcd.selector" . }}
   template:
