@@ -131,6 +131,22 @@ fn a_damaged_log_on_disk_costs_another_snapshot() {
 }
 
 #[test]
+fn a_member_whose_apply_waits_for_a_value_is_stranded() {
+    let (mut cluster, leader) = started(3, |_| {});
+    let follower = (leader + 1) % 3;
+    write(&mut cluster, leader, 0..KEYS);
+    let names = files(&cluster, follower);
+    damage_files(&mut cluster, follower, &names);
+    cluster.filter(|kind| usize::from(kind != "value-reply"));
+    assert!(has_succeeded(Some(cluster.ask(leader, compare_value()))));
+    cluster.run_ms(4_000);
+    assert_eq!(cluster.ask(follower, put("k", "v")), Err(Status::Stranded));
+    cluster.filter(|_| 1);
+    cluster.run_ms(5_000);
+    assert!(cluster.ask(follower, put("k", "v")).is_ok());
+}
+
+#[test]
 fn a_compare_waits_for_the_bytes_of_a_damaged_value_although_its_digest_is_known() {
     let (mut cluster, leader) = started(3, |_| {});
     write(&mut cluster, leader, 0..10);

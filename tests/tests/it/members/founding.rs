@@ -1,12 +1,11 @@
 //! Tests when empty members found a cluster, and when they wait (docs/reference/start-rules.md).
 
 use std::io::Write as _;
-use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use detcd_tests::cluster::{Cluster, ClusterOptions};
-use detcd_tests::http1::Request;
+use detcd_tests::http1::{Request, Response};
 use detcd_tests::launch;
 
 use crate::members::{WITHIN, add_flags, block_on, empty, members, operator, put, urls, wait_for, write_everywhere};
@@ -276,14 +275,14 @@ fn the_empty_marker_of_an_older_release_does_not_lapse() {
 fn a_call_of_the_gateway_waits_for_a_starting_member() {
     let mut cluster = three();
     cluster.launch(0).expect("it starts");
-    let port = cluster.members()[0].client_port();
-    wait_for("the port", || TcpStream::connect(("127.0.0.1", port)).is_ok());
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
+    wait_for_log(&cluster, 0, "too-few");
+    let body = r#"{"key":"aw=="}"#;
     let began = Instant::now();
-    stream.write_all(&Request::http10("POST /v3/kv/range").body(r#"{"key":"aw=="}"#).to_bytes()).expect("it reads");
-    let response = std::thread::spawn(move || (std::io::read_to_string(stream).expect("text"), began.elapsed()));
-    cluster.start_all().expect("they bootstrap");
-    let (response, waited) = response.join().expect("it reads");
+    let mut stream = Request::http10("POST /v3/kv/range").body(body).send_head(cluster.members()[0].client_port());
+    stream.get_mut().write_all(body.as_bytes()).expect("the body is written");
+    let call = std::thread::spawn(move || (Response::read(stream).expect("it answers"), began.elapsed()));
+    cluster.restart(1).expect("they found the cluster");
+    let (response, waited) = call.join().expect("it ends");
     // On a busy machine, the start may take longer than the call waits.
-    assert!(response.contains("200 OK") || waited >= Duration::from_secs(5), "{response}");
+    assert!(response.status == 200 || waited >= Duration::from_secs(5), "{response:?}");
 }
