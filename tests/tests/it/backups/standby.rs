@@ -55,7 +55,7 @@ fn alter_original_value(source: &mut Cluster, member: usize) {
     source.restart(member).expect("it restarts");
 }
 
-/// Starts a standby that is told of only the first member of its source.
+/// Starts a standby whose `--standby-of` lists only the first member of its source.
 fn standby_of_first(source: &Cluster) -> Cluster {
     let flags = vec![format!("--standby-of={}", source.endpoints()[0])];
     let standby = Cluster::start(&ClusterOptions { flags, ..sole(&launch::detcd()) }).expect("the standby comes up");
