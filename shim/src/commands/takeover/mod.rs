@@ -97,7 +97,10 @@ async fn perform(host: &Host, args: &Takeover) -> Result<String, String> {
     if first.is_err()
         && let Some(refusal) = run.source.refusal().await
     {
-        return Err(format!("the source runs, but not with these flags for TLS and the user: {refusal}"));
+        return Err(format!(
+            "the source runs, but not with these flags for TLS and the user: {refusal}; if that is a load balancer, \
+             list the members in --source-endpoints"
+        ));
     }
     let source_serves = first.is_ok() || run.standby.report.reaches_source;
     let start = decide(&Evidence { standby: &run.state, source_serves, is_forced: args.is_forced });

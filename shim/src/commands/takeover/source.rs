@@ -1,5 +1,6 @@
 //! The calls of a takeover to the source.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use detcd_core::Instant;
@@ -16,6 +17,7 @@ use crate::net::http_client::exchange;
 use crate::net::tls::Http;
 use crate::os::terminal::say;
 use crate::os::urls::Url;
+use crate::standby::source::connect;
 
 /// A member counts as stopped if it is silent for this long. The fence keeps it from accepting writes in any case.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -28,8 +30,8 @@ const METRICS_BYTES_MAX: usize = 16 << 20;
 pub(super) struct Source {
     /// The endpoints that the operator has named, which must belong to the source.
     pub named: Endpoints,
-    /// Also the URLs that its voters advertise, which may lead elsewhere from this host.
-    endpoints: Endpoints,
+    /// The other URLs that its voters advertise, which may lead elsewhere from this host.
+    advertised: Endpoints,
     cluster: ClusterId,
 }
 
@@ -37,26 +39,38 @@ fn lacks_quorum(error: &CallError) -> bool {
     error.is(Status::NotForwarded) || error.code == Code::Unavailable && error.message.starts_with("etcdserver: ")
 }
 
+/// Returns whether a URL means another server on each host.
+fn is_local(url: &Url) -> bool {
+    let address = url.host().trim_matches(['[', ']']).parse::<IpAddr>();
+    url.socket().is_some()
+        || url.host() == "localhost"
+        || address.is_ok_and(|it| it.is_loopback() || it.is_unspecified())
+}
+
 impl Source {
     pub fn new(named: Endpoints, advertised: &[String], cluster: ClusterId) -> Source {
-        let mut endpoints = named.clone();
-        let advertised = advertised.iter().filter_map(|text| Some((text.clone(), Url::parse(text).ok()?)));
-        endpoints.urls.extend(advertised.filter(|(_, url)| named.urls.iter().all(|(_, known)| known != url)));
-        Source { named, endpoints, cluster }
+        let runs_here = named.urls.iter().any(|(_, url)| is_local(url));
+        let mut urls = Vec::from_iter(advertised.iter().filter_map(|it| Some((it.clone(), Url::parse(it).ok()?))));
+        urls.retain(|(_, url)| named.urls.iter().all(|(_, known)| known != url) && (runs_here || !is_local(url)));
+        Source { advertised: Endpoints { urls, ..named.clone() }, named, cluster }
     }
 
     pub async fn connect(&self) -> Result<Client, String> {
-        Ok(crate::standby::source::connect(&self.endpoints, Some(self.cluster)).await?.0)
+        let (client, _) = match connect(&self.named, Some(self.cluster)).await {
+            Ok(found) => found,
+            Err(why) => connect(&self.advertised, Some(self.cluster)).await.map_err(|_| why)?,
+        };
+        Ok(client)
     }
 
     /// Returns the error of a member that runs and turns this command away, as for wrong TLS flags or a missing user.
     /// Such a member may serve other clients.
     pub async fn refusal(&self) -> Option<CallError> {
-        let host = &self.endpoints.host;
+        let host = &self.named.host;
         let ask = async |url: &Url| {
             host.connect(url).await.ok()?;
             let read = async {
-                let client = self.endpoints.connect(url).await?;
+                let client = self.named.connect(url).await?;
                 if client.status().await?.header.unwrap_or_default().cluster_id == self.cluster.0 {
                     client.current().await?;
                 }
@@ -64,12 +78,12 @@ impl Source {
             };
             read.await.err().filter(|error| !lacks_quorum(error))
         };
-        let refusals = join_all(self.endpoints.urls.iter().map(|(_, url)| host.within(REFUSAL_TIMEOUT, ask(url))));
+        let refusals = join_all(self.named.urls.iter().map(|(_, url)| host.within(REFUSAL_TIMEOUT, ask(url))));
         refusals.await.into_iter().flatten().flatten().next()
     }
 
     pub fn urls(&self) -> Vec<Url> {
-        self.endpoints.urls.iter().map(|(_, url)| url.clone()).collect()
+        self.named.urls.iter().chain(&self.advertised.urls).map(|(_, url)| url.clone()).collect()
     }
 
     /// Returns the status of each voter, with its quota if that can be found.
@@ -78,7 +92,7 @@ impl Source {
         for voter in voters {
             let mut status = voter.status().await?;
             if status.db_size_quota == 0 {
-                let quota = self.endpoints.host.within(METRICS_TIMEOUT, self.quota_in_metrics(&voter.url)).await;
+                let quota = self.named.host.within(METRICS_TIMEOUT, self.quota_in_metrics(&voter.url)).await;
                 match quota.flatten() {
                     Some(quota) => status.db_size_quota = quota,
                     None => say(format!("warning: the quota of {} is unknown, and was not checked", voter.url)),
@@ -91,9 +105,9 @@ impl Source {
 
     /// The status of etcd 3.5 lacks the quota.
     async fn quota_in_metrics(&self, url: &Url) -> Option<i64> {
-        let stream = self.endpoints.tls.dial(url, Http::One).await.ok()?;
+        let stream = self.named.tls.dial(url, Http::One).await.ok()?;
         let request = http::Request::get("/metrics").header("host", url.host()).body(Default::default());
-        let (_, text) = exchange(&self.endpoints.host, stream, request, METRICS_BYTES_MAX).await.ok()?;
+        let (_, text) = exchange(&self.named.host, stream, request, METRICS_BYTES_MAX).await.ok()?;
         let mut lines = str::from_utf8(&text).ok()?.lines();
         let quota: f64 = lines.find_map(|line| line.strip_prefix("etcd_server_quota_backend_bytes "))?.parse().ok()?;
         Some(quota as i64)
@@ -115,9 +129,9 @@ impl Source {
 
     /// Waits until no member answers at `urls`.
     pub async fn wait_until_stopped(&self, urls: &[Url], deadline: Instant) -> Result<(), String> {
-        let host = &self.endpoints.host;
+        let host = &self.named.host;
         // A login needs a quorum, so a last member would seem silent.
-        let endpoints = &Endpoints { login: None, ..self.endpoints.clone() };
+        let endpoints = &Endpoints { login: None, ..self.named.clone() };
         let wait = async |url: &Url| {
             while host.within(PROBE_TIMEOUT, self.answers(endpoints, url)).await == Some(true) {
                 if host.now() >= deadline {
@@ -130,9 +144,16 @@ impl Source {
         join_all(urls.iter().map(wait)).await.into_iter().collect()
     }
 
-    /// Returns whether a server answers at `url`, other than a detcd of another cluster, such as the standby.
+    /// Returns whether a server answers at `url`, other than a member of another cluster, such as the standby.
     async fn answers(&self, endpoints: &Endpoints, url: &Url) -> bool {
         let Ok(client) = endpoints.connect(url).await else { return false };
-        client.ask_for_history().await.is_ok_and(|history| history.is_none_or(|it| it.cluster_id == self.cluster))
+        match client.ask_for_history().await {
+            Ok(Some(history)) => history.cluster_id == self.cluster,
+            // etcd has no history, and may want a user for its status.
+            Ok(None) => {
+                client.status().await.ok().and_then(|it| it.header).is_none_or(|it| it.cluster_id == self.cluster.0)
+            }
+            Err(_) => false,
+        }
     }
 }
