@@ -15,7 +15,7 @@ use detcd_core::types::ClusterId;
 use futures_util::future::BoxFuture;
 
 use self::agreement::Depth;
-use self::source::Source;
+use self::source::{Probes, Source};
 use self::standby::Standby;
 use super::fence::{change_alarm, connect_voters, fenced_standing};
 use crate::client::Client;
@@ -26,7 +26,6 @@ use crate::os::blocking::Blocking;
 use crate::os::host::Host;
 use crate::os::shell;
 use crate::os::terminal::say;
-use crate::os::urls::Url;
 use crate::recovery::newest::names;
 
 /// A takeover that has not drained the standby this long after the fence is called off.
@@ -113,7 +112,7 @@ async fn perform(host: &Host, args: &Takeover) -> Result<String, String> {
         Start::StopSource => {
             say("an earlier run has drained the standby");
             let point = TakeoverPoint { takeover: run.state.takeover, revision: run.standby.report.revision };
-            Ok(run.stop_and_promote(point, run.source.urls()).await? + UNSEEN_FENCE)
+            Ok(run.stop_and_promote(point, &run.source.unmeasured()).await? + UNSEEN_FENCE)
         }
         Start::Force => run.force().await,
     }
@@ -139,12 +138,13 @@ impl Run<'_> {
         let mut has_asked_for_drain = false;
         let fenced = async {
             let voters = self.check(first, fence).await?;
+            let probes = self.source.measure(&voters).await;
             let drain = self.fence_and_drain(&voters, takeover, &mut has_asked_for_drain);
             let point = self.host.within(DRAIN_TIMEOUT, drain).await.ok_or("timed out behind the fence")??;
-            Ok::<_, String>((point, voters.into_iter().map(|voter| voter.url.clone()).collect()))
+            Ok::<_, String>((point, probes))
         };
         let why = match fenced.await {
-            Ok((point, urls)) => return self.stop_and_promote(point, urls).await,
+            Ok((point, probes)) => return self.stop_and_promote(point, &probes).await,
             Err(why) => why,
         };
         let lifted = match has_asked_for_drain {
@@ -221,17 +221,17 @@ impl Run<'_> {
         Ok(point)
     }
 
-    /// Stops the source, whose members are at `urls`, and promotes a drained standby.
-    async fn stop_and_promote(&self, point: TakeoverPoint, urls: Vec<Url>) -> Result<String, String> {
+    /// Stops the source, and promotes a drained standby.
+    async fn stop_and_promote(&self, point: TakeoverPoint, probes: &Probes) -> Result<String, String> {
         let steps = async {
             if let Err(why) = self.run_stop_command().await {
                 // A command such as `kill` fails if a member has stopped already.
                 let soon = self.host.now() + FAILED_STOP_TIMEOUT;
-                self.source.wait_until_stopped(&urls, soon).await.map_err(|running| format!("{why}; {running}"))?;
+                self.source.wait_until_stopped(probes, soon).await.map_err(|running| format!("{why}; {running}"))?;
                 say(format!("warning: {why}; going on, because no member of the source answers"));
             }
             let deadline = self.host.now() + self.args.timeout;
-            self.source.wait_until_stopped(&urls, deadline).await?;
+            self.source.wait_until_stopped(probes, deadline).await?;
             say("stopped the source");
             self.standby.wait_until_listening(deadline).await?;
             self.standby.step(Step::Promote, Some(point)).await

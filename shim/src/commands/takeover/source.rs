@@ -19,8 +19,12 @@ use crate::os::terminal::say;
 use crate::os::urls::Url;
 use crate::standby::source::connect;
 
-/// A member counts as stopped if it is silent for this long. The fence keeps it from accepting writes in any case.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// A member counts as stopped if it is silent for this many times as long as a probe took while it ran, and at least
+/// for the minimum. The fence keeps it from accepting writes in any case.
+const PROBE_TIMEOUT_FACTOR: u32 = 3;
+const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+/// The timeout of a probe without such a measurement.
+const UNMEASURED_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,6 +37,12 @@ pub(super) struct Source {
     /// The other URLs that its voters advertise, which may lead elsewhere from this host.
     advertised: Endpoints,
     cluster: ClusterId,
+}
+
+/// Where the source's members are, and how long each may take to answer.
+pub(super) struct Probes {
+    urls: Vec<Url>,
+    timeout: Duration,
 }
 
 fn lacks_quorum(error: &CallError) -> bool {
@@ -82,8 +92,10 @@ impl Source {
         refusals.await.into_iter().flatten().flatten().next()
     }
 
-    pub fn urls(&self) -> Vec<Url> {
-        self.named.urls.iter().chain(&self.advertised.urls).map(|(_, url)| url.clone()).collect()
+    /// Returns the probes for a source whose members this run has not reached.
+    pub fn unmeasured(&self) -> Probes {
+        let urls = self.named.urls.iter().chain(&self.advertised.urls).map(|(_, url)| url.clone()).collect();
+        Probes { urls, timeout: UNMEASURED_PROBE_TIMEOUT }
     }
 
     /// Returns the status of each voter, with its quota if that can be found.
@@ -127,13 +139,20 @@ impl Source {
         Ok(is_fenced)
     }
 
-    /// Waits until no member answers at `urls`.
-    pub async fn wait_until_stopped(&self, urls: &[Url], deadline: Instant) -> Result<(), String> {
+    /// Measures how long these running members take to answer a probe.
+    pub async fn measure(&self, voters: &[Client]) -> Probes {
         let host = &self.named.host;
-        // A login needs a quorum, so a last member would seem silent.
-        let endpoints = &Endpoints { login: None, ..self.named.clone() };
+        let urls = Vec::from_iter(voters.iter().map(|voter| voter.url.clone()));
+        let began = host.now();
+        host.within(UNMEASURED_PROBE_TIMEOUT, join_all(urls.iter().map(|url| self.answers(url)))).await;
+        Probes { urls, timeout: PROBE_TIMEOUT_MIN.max((host.now() - began) * PROBE_TIMEOUT_FACTOR) }
+    }
+
+    /// Waits until no member answers.
+    pub async fn wait_until_stopped(&self, probes: &Probes, deadline: Instant) -> Result<(), String> {
+        let host = &self.named.host;
         let wait = async |url: &Url| {
-            while host.within(PROBE_TIMEOUT, self.answers(endpoints, url)).await == Some(true) {
+            while host.within(probes.timeout, self.answers(url)).await == Some(true) {
                 if host.now() >= deadline {
                     return Err(format!("{url} still answers; --stop-command must kill each member of the source"));
                 }
@@ -141,11 +160,13 @@ impl Source {
             }
             Ok(())
         };
-        join_all(urls.iter().map(wait)).await.into_iter().collect()
+        join_all(probes.urls.iter().map(wait)).await.into_iter().collect()
     }
 
     /// Returns whether a server answers at `url`, other than a member of another cluster, such as the standby.
-    async fn answers(&self, endpoints: &Endpoints, url: &Url) -> bool {
+    async fn answers(&self, url: &Url) -> bool {
+        // A login needs a quorum, so a last member would seem silent.
+        let endpoints = Endpoints { login: None, ..self.named.clone() };
         let Ok(client) = endpoints.connect(url).await else { return false };
         match client.ask_for_history().await {
             Ok(Some(history)) => history.cluster_id == self.cluster,
