@@ -9,21 +9,9 @@ use crate::client::{CallError, Client};
 use crate::commands::fence::other_data;
 use crate::os::terminal::say;
 
-/// What the voters are compared by.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Depth {
-    /// Their revisions and numbers of keys.
-    Counts,
-    /// Also their hashes, which stall each member in turn.
-    Hashes,
-}
-
-/// Fails if two voters are shown to differ.
-pub(super) async fn check(voters: &[Client], depth: Depth) -> Result<(), String> {
+/// Fails if two voters have other revisions, or other numbers of keys.
+pub(super) async fn check_counts(voters: &[Client]) -> Result<(), String> {
     let [first, others @ ..] = voters else { return Ok(()) };
-    if others.is_empty() {
-        return Ok(());
-    }
     let revision = common_revision(voters).await?;
     let keys = count_keys(first, revision).await?;
     for other in others {
@@ -32,15 +20,25 @@ pub(super) async fn check(voters: &[Client], depth: Depth) -> Result<(), String>
             return Err(other_data(other, first, &format!("{found} keys against {keys} at revision {revision}")));
         }
     }
+    Ok(())
+}
+
+/// Fails if two voters have other hashes. This stalls each voter in turn.
+pub(super) async fn check_hashes(voters: &[Client]) -> Result<(), String> {
+    let [first, others @ ..] = voters else { return Ok(()) };
+    let revision = common_revision(voters).await?;
     // Without keys, etcd's hash depends on the progress of its compaction.
-    if depth == Depth::Counts || keys == 0 {
+    if others.is_empty() || count_keys(first, revision).await? == 0 {
         return Ok(());
     }
-    let expected = hash(first, revision).await?;
+    // etcd hashes the compacted revision only from a cache that a restart empties, or as its newest revision.
+    let is_compacted = count_keys(first, revision - 1).await.is_err_and(|error| error.is(Status::Compacted));
+    let request = pb::HashKvRequest { revision: if is_compacted { 0 } else { revision } };
+    let expected = hash(first, request).await?;
     for other in others {
-        match hash(other, revision).await?.zip(expected) {
-            Some((found, expected)) if found.compact_revision == expected.compact_revision => {
-                if found.hash != expected.hash {
+        match (hash(other, request).await?, expected) {
+            (Some((covered, found)), Some((wanted, hash))) if covered == wanted => {
+                if found != hash {
                     return Err(other_data(other, first, &format!("another hash at revision {revision}")));
                 }
             }
@@ -69,10 +67,12 @@ async fn count_keys(voter: &Client, revision: Revision) -> Result<i64, CallError
     Ok(voter.call::<pb::RangeResponse>("KV/Range", &pb::RangeRequest { count_only: true, ..all }).await?.count)
 }
 
-/// Returns `None` if the revision is compacted.
-async fn hash(voter: &Client, revision: Revision) -> Result<Option<pb::HashKvResponse>, CallError> {
-    match voter.call("Maintenance/HashKV", &pb::HashKvRequest { revision }).await {
-        Err(error) if error.is(Status::Compacted) => Ok(None),
-        result => result.map(Some),
-    }
+/// Returns the revisions that a hash covers, and the hash. Returns `None` if the revision is compacted.
+async fn hash(voter: &Client, request: pb::HashKvRequest) -> Result<Option<([Revision; 2], u32)>, CallError> {
+    let response: pb::HashKvResponse = match voter.call("Maintenance/HashKV", &request).await {
+        Err(error) if error.is(Status::Compacted) => return Ok(None),
+        result => result?,
+    };
+    let last = if request.revision == 0 { response.hashed_revision() } else { request.revision };
+    Ok(Some(([response.compact_revision, last], response.hash)))
 }

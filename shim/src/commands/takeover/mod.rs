@@ -14,7 +14,6 @@ use detcd_core::standby::takeover::{Conditions, Evidence, Fence, Start, decide};
 use detcd_core::types::ClusterId;
 use futures_util::future::BoxFuture;
 
-use self::agreement::Depth;
 use self::source::{Probes, Source};
 use self::standby::Standby;
 use super::fence::{change_alarm, connect_voters, fenced_standing};
@@ -130,7 +129,9 @@ impl Run<'_> {
 
     async fn fence_and_promote(&self, first: &Client) -> Result<String, String> {
         if self.args.is_dry_run {
-            self.check(first, self.fence_of(self.state.takeover)).await?;
+            let voters = self.check(first, self.fence_of(self.state.takeover)).await?;
+            // Last, because the standby reconnects if the member that it watches stalls for long.
+            agreement::check_hashes(&voters).await?;
             return Ok(self.describe_plan());
         }
         let takeover = self.standby.step(Step::Next, None).await?.takeover;
@@ -176,7 +177,7 @@ impl Run<'_> {
             say("warning: an earlier run has fenced the source, which rejects writes until a takeover or --undo");
         }
         let source = self.source.statuses(&voters).await?;
-        agreement::check(&voters, if self.args.is_dry_run { Depth::Hashes } else { Depth::Counts }).await?;
+        agreement::check_counts(&voters).await?;
         let report = self.standby.long_step(if self.args.is_dry_run { Step::Compare } else { Step::Prepare }).await?;
         let standby = report.state.as_ref().ok_or(Status::NotStandby.message())?;
         let lag = Duration::try_from_secs_f64(report.lag_s).unwrap_or(Duration::MAX);

@@ -178,3 +178,15 @@ impl Source {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_and_wildcard_urls_are_local() {
+        let is_local = |text| is_local(&Url::parse(text).expect("a URL"));
+        assert_eq!(["http://localhost:2379", "http://0.0.0.0:2379", "http://[::1]:2379"].map(is_local), [true; 3]);
+        assert_eq!(["http://etcd-0:2379", "https://10.0.0.1:2379"].map(is_local), [false; 2]);
+    }
+}

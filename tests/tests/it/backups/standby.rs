@@ -240,6 +240,11 @@ fn a_dry_run_finds_that_the_standby_has_copied_a_diverged_member() {
     let standby = standby_of_first(&source);
     let (is_done, said) = takeover(&standby, &["--dry-run"]);
     assert!(!is_done && said.contains("another hash at revision 2"), "{said}");
+    with_client(&source, async |client| client.compact(2, None).await).expect("it compacts");
+    source.terminate(1).expect("it stops");
+    source.restart(1).expect("it restarts");
+    let (is_done, said) = takeover(&standby, &["--dry-run"]);
+    assert!(!is_done && !said.contains("a compaction kept"), "{said}");
 }
 
 #[test]
