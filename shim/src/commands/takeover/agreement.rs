@@ -7,14 +7,18 @@ use detcd_core::types::Revision;
 
 use crate::client::{CallError, Client};
 use crate::commands::fence::other_data;
-use crate::os::terminal::say;
 
-/// Fails if two voters have other revisions, or other numbers of keys.
+/// Fails if two voters have other revisions, other numbers of keys, or other revisions of their users.
 pub(super) async fn check_counts(voters: &[Client]) -> Result<(), String> {
     let [first, others @ ..] = voters else { return Ok(()) };
     let revision = common_revision(voters).await?;
     let keys = count_keys(first, revision).await?;
+    let users = auth_revision(first).await?;
     for other in others {
+        let found = auth_revision(other).await?;
+        if found != users {
+            return Err(other_data(other, first, &format!("auth revision {found} against {users}")));
+        }
         let found = count_keys(other, revision).await?;
         if found != keys {
             return Err(other_data(other, first, &format!("{found} keys against {keys} at revision {revision}")));
@@ -42,7 +46,7 @@ pub(super) async fn check_hashes(voters: &[Client]) -> Result<(), String> {
                     return Err(other_data(other, first, &format!("another hash at revision {revision}")));
                 }
             }
-            _ => say(format!("warning: a compaction kept {} from being compared; repeat the dry run", other.url)),
+            _ => return Err(format!("a compaction kept {} from being compared; repeat the dry run", other.url)),
         }
     }
     Ok(())
@@ -60,6 +64,10 @@ async fn common_revision(voters: &[Client]) -> Result<Revision, String> {
         last = (voter, revision);
     }
     Ok(last.1)
+}
+
+async fn auth_revision(voter: &Client) -> Result<u64, CallError> {
+    Ok(voter.call::<pb::AuthStatusResponse>("Auth/AuthStatus", &pb::AuthStatusRequest {}).await?.auth_revision)
 }
 
 async fn count_keys(voter: &Client, revision: Revision) -> Result<i64, CallError> {

@@ -51,7 +51,7 @@ fn lacks_quorum(error: &CallError) -> bool {
 
 /// Returns whether a URL means another server on each host.
 fn is_local(url: &Url) -> bool {
-    let address = url.host().trim_matches(['[', ']']).parse::<IpAddr>();
+    let address = url.host().parse::<IpAddr>();
     url.socket().is_some()
         || url.host() == "localhost"
         || address.is_ok_and(|it| it.is_loopback() || it.is_unspecified())
@@ -62,6 +62,9 @@ impl Source {
         let runs_here = named.urls.iter().any(|(_, url)| is_local(url));
         let mut urls = Vec::from_iter(advertised.iter().filter_map(|it| Some((it.clone(), Url::parse(it).ok()?))));
         urls.retain(|(_, url)| named.urls.iter().all(|(_, known)| known != url) && (runs_here || !is_local(url)));
+        // The command logs in there.
+        let requires_tls = named.urls.iter().all(|(_, url)| url.is_tls());
+        urls.retain(|(_, url)| url.is_tls() || !requires_tls);
         Source { advertised: Endpoints { urls, ..named.clone() }, named, cluster }
     }
 
