@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::marker::PhantomData;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -301,6 +302,7 @@ impl Client {
             body,
             buffer: BytesMut::new(),
             bytes_max: usize::MAX,
+            received_bytes: None,
             timeout: self.timeout,
             trailers: head.headers,
             message: PhantomData,
@@ -316,6 +318,8 @@ pub(crate) struct Responses<R> {
     buffer: BytesMut,
     /// A longer response is an error.
     pub bytes_max: usize,
+    /// Counts the bytes as they arrive, also those of an incomplete response.
+    pub received_bytes: Option<Arc<AtomicUsize>>,
     /// How long the server may be silent.
     pub timeout: Duration,
     /// At first the headers, which have the status if there is no response.
@@ -345,7 +349,12 @@ impl<R: Message + Default> Responses<R> {
                 return self.status().map(|()| None);
             };
             match frame.map_err(cause).map_err(failure)?.into_data() {
-                Ok(data) => self.buffer.extend_from_slice(&data),
+                Ok(data) => {
+                    if let Some(counter) = &self.received_bytes {
+                        counter.fetch_add(data.len(), Ordering::Relaxed);
+                    }
+                    self.buffer.extend_from_slice(&data);
+                }
                 Err(frame) => self.trailers = frame.into_trailers().unwrap_or_default(),
             }
         }

@@ -9,7 +9,7 @@ mod snapshot;
 pub(crate) mod source;
 mod upkeep;
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -116,6 +116,8 @@ struct Session<'a> {
     source: ClusterId,
     client: Client,
     watching: Watching,
+    /// How much the watch has delivered.
+    received_bytes: Arc<AtomicUsize>,
     /// The store's revision.
     applied: watch::Sender<Revision>,
     /// Whether the member of `client` computes a hash, which stops its applies.
@@ -306,7 +308,15 @@ impl Standby {
         let source = ClusterId(state.source);
         let (client, _) = source::connect(&self.endpoints, Some(source)).await?;
         let applied = watch::Sender::new(self.calls.view().revision());
-        Ok(Session { standby: self, source, client, watching, applied, is_hashing: AtomicBool::new(false) })
+        Ok(Session {
+            standby: self,
+            source,
+            client,
+            watching,
+            received_bytes: Arc::default(),
+            applied,
+            is_hashing: AtomicBool::new(false),
+        })
     }
 
     /// The node would hold the first revisions until then, and let later ones overtake them.

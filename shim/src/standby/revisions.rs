@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A member of the source is given up if it serves no read for this long, or sends no revision although it has some.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The wait for a revision doubles up to this, in case a response takes long to build or to arrive.
+/// The wait for a revision doubles up to this, in case a response takes long to build.
 const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(160);
 /// A longer response ends the session, and the next session asks for fragments.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
@@ -67,6 +68,7 @@ impl Session<'_> {
         let mut responses = self.watch(&request).await?;
         responses.timeout = WATCH_TIMEOUT;
         responses.bytes_max = RESPONSE_BYTES_MAX;
+        responses.received_bytes = Some(Arc::clone(&self.received_bytes));
         let mut unproposed: VecDeque<pb::SourceRevision> = VecDeque::new();
         let mut in_flight = FuturesOrdered::new();
         let mut in_flight_bytes = 0;
@@ -166,13 +168,16 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Returns `None` after `timeout`, or later if the standby's own call of `HashKV` has held the member up.
+    /// Returns `None` after `timeout`, or later if a long response is still arriving, or the standby's own call of
+    /// `HashKV` has held the member up.
     async fn unless_stalled<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
         let mut future = pin!(future);
         loop {
             let was_hashing = self.is_hashing.load(Ordering::Relaxed);
+            let received_bytes = self.received_bytes.load(Ordering::Relaxed);
             let output = self.standby.calls.host().within(timeout, &mut future).await;
-            if output.is_some() || !(was_hashing || self.is_hashing.load(Ordering::Relaxed)) {
+            let is_receiving = self.received_bytes.load(Ordering::Relaxed) != received_bytes;
+            if output.is_some() || !(is_receiving || was_hashing || self.is_hashing.load(Ordering::Relaxed)) {
                 return output;
             }
         }
