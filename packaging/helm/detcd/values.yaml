@@ -24,7 +24,7 @@ bootstrap: true
 # How long a surplus pod may wait for its removal.
 terminationGracePeriodSeconds: 300
 # How long a rollout waits after a pod is ready. It must exceed the time for which the cluster's DNS caches a pod's old
-# address, or the restarted pods may not reach each other when the next pod stops.
+# address, or the restarted pods may not reach each other when the next pod stops. Kubernetes before 1.34 ignores it.
 minReadySeconds: 35
 
 rbac:
