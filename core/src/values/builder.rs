@@ -5,13 +5,16 @@ use std::sync::Arc;
 use crate::config::NodeConfig;
 use crate::encryption::{self, KeyId, WriteKey};
 use crate::state_machine::compression::codec::Encoder;
-use crate::state_machine::history::History;
+use crate::state_machine::mvcc::Mvcc;
 use crate::state_machine::value_file::{Location, VALUE_FILE_MAGIC, ValueFile};
 use crate::state_machine::{Position, Record};
 use crate::value_disk::ValueReader;
 
 /// One file takes at most this many records from the history, because a step then passes them again.
 const PASSED_RECORDS_MAX: usize = 1 << 16;
+
+/// An old version may stay in memory if it takes less than one of this many parts of its length there.
+const DELTA_PARTS: usize = 16;
 
 /// A value file that is being assembled in memory.
 pub(crate) struct Builder {
@@ -58,6 +61,17 @@ impl Choice {
         let value_bytes_min = config.value_file_value_bytes_min.max(1);
         Choice { kept_bytes, file_bytes: config.value_file_bytes, value_bytes_min }
     }
+
+    /// Returns whether `record` is an old version that is so small in memory, with its share of its base, that writing
+    /// it without the base would cost much and free little. A key's newest version never is: no compaction would free
+    /// its base.
+    fn is_small_delta(self, mvcc: &Mvcc, record: &Record) -> bool {
+        let Some(base) = record.base() else { return false };
+        let share_bytes = base.stored_len() as u64 / mvcc.history.bases.dependents(base.at()).max(1);
+        let bytes_max = self.value_bytes_min.min(record.value_len() / DELTA_PARTS);
+        record.stored_len() as u64 + share_bytes < bytes_max as u64
+            && mvcc.newest(record.key()).is_some_and(|newest| newest.at() > record.at())
+    }
 }
 
 impl Builder {
@@ -85,8 +99,9 @@ impl Builder {
         self.bytes.reserve_exact((bytes + bytes / 16) as usize);
     }
 
-    /// Adds the oldest large values of `history` that are in memory, and are no bases.
-    pub(crate) fn take_oldest(&mut self, history: &History, choice: Choice) -> Considered {
+    /// Adds the oldest large values of `mvcc` that are in memory, and are no bases.
+    pub(crate) fn take_oldest(&mut self, mvcc: &Mvcc, choice: Choice) -> Considered {
+        let history = &mvcc.history;
         self.reserve(choice.file_bytes);
         for at in history.passed.iter().filter(|at| !history.bases.is_needed(**at)) {
             if self.is_full(choice.file_bytes) {
@@ -109,7 +124,7 @@ impl Builder {
             }
             if history.bases.is_needed(record.at()) {
                 considered.bases.push(record.at());
-            } else {
+            } else if !choice.is_small_delta(mvcc, record) {
                 self.add_resident(record);
             }
         }

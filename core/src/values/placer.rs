@@ -18,9 +18,9 @@ impl Placer {
             && let Some(kept_bytes) = super::due(io.config, store, beside_bytes)
         {
             let choice = Choice::new(io.config, kept_bytes);
-            let history = store.mvcc.history.clone();
+            let mvcc = store.mvcc.clone();
             let builder = Builder::new((io.generate_key)());
-            self.file = Some(NewFile::begin(io, builder, move |builder| builder.take_oldest(&history, choice)));
+            self.file = Some(NewFile::begin(io, builder, move |builder| builder.take_oldest(&mvcc, choice)));
         }
     }
 

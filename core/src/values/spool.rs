@@ -15,7 +15,7 @@ pub(crate) fn spool(config: &NodeConfig, store: &mut Store) -> Result<(), String
         && let Some(kept_bytes) = super::due(config, store, 0)
     {
         let mut builder = Builder::new(None);
-        let considered = builder.take_oldest(&store.mvcc.history, Choice::new(config, kept_bytes));
+        let considered = builder.take_oldest(&store.mvcc, Choice::new(config, kept_bytes));
         let mut records = Vec::new();
         if !builder.is_empty() {
             let (bytes, encoded) = builder.finish();

@@ -241,3 +241,39 @@ fn a_member_that_holds_an_older_version_writes_no_value_file() {
     write(&mut cluster, leader, 0..20);
     assert_eq!(files(&cluster, leader), [""; 0]);
 }
+
+/// Returns a sole member that has compressed `versions` similar values of `bytes` for one key, all in memory.
+fn with_versions(versions: u64, bytes: usize) -> (Cluster, usize) {
+    let (mut cluster, leader) = started(1, |config| {
+        config.value_budget_bytes = None;
+        config.compresses_values = true;
+        config.compress_hot_bytes = 0;
+        config.compress_step_bytes = 1;
+    });
+    let common = value(0).repeat(bytes / value(0).len());
+    for version in 0..versions {
+        cluster.ask(leader, put("object", &format!("{version:04}{common}"))).expect("it writes");
+    }
+    cluster.run_ms(100);
+    cluster.kill(leader);
+    cluster.config_mut(leader).value_budget_bytes = Some(0);
+    (cluster, leader)
+}
+
+#[test]
+fn small_deltas_stay_in_memory_until_they_are_compacted_but_the_newest_version_moves() {
+    let (mut cluster, leader) = with_versions(60, 12_000);
+    cluster.config_mut(leader).value_budget_bytes = Some(100_000);
+    cluster.open(leader);
+    cluster.leader();
+    write(&mut cluster, leader, 0..KEYS);
+    let is_on_disk = |cluster: &Cluster| -> Vec<bool> {
+        let view = cluster.node(leader).view();
+        view.records_from(Default::default()).filter(|it| it.key() == b"object").map(|it| it.is_on_disk()).collect()
+    };
+    let before = is_on_disk(&cluster);
+    assert!(before[59] && before.iter().filter(|it| **it).count() < 10, "{before:?}");
+    let revision = cluster.node(leader).view().revision();
+    cluster.ask(leader, Request::Compact(pb::CompactionRequest { revision, physical: true })).expect("it compacts");
+    assert_eq!(is_on_disk(&cluster), [true]);
+}
