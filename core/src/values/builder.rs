@@ -13,6 +13,9 @@ use crate::value_disk::ValueReader;
 /// One file takes at most this many records from the history, because a step then passes them again.
 const PASSED_RECORDS_MAX: usize = 1 << 16;
 
+/// Without background threads, a step builds the file. It ends once it has compressed this much again.
+const RECOMPRESSED_BYTES_PER_STEP: u64 = 4 << 20;
+
 /// An old version may stay in memory if it takes less than one of this many parts of its length there.
 const DELTA_PARTS: usize = 16;
 
@@ -22,6 +25,8 @@ pub(crate) struct Builder {
     bytes: Vec<u8>,
     items: Vec<Item>,
     encoder: Encoder,
+    /// The length of the values that had a base.
+    recompressed_bytes: u64,
 }
 
 struct Item {
@@ -53,13 +58,15 @@ pub(crate) struct Choice {
     kept_bytes: u64,
     file_bytes: u64,
     value_bytes_min: usize,
+    recompressed_bytes_max: u64,
 }
 
 impl Choice {
     /// Takes the result of [`super::due`].
     pub(crate) fn new(config: &NodeConfig, kept_bytes: u64) -> Choice {
         let value_bytes_min = config.value_file_value_bytes_min.max(1);
-        Choice { kept_bytes, file_bytes: config.value_file_bytes, value_bytes_min }
+        let recompressed_bytes_max = if config.background_threads > 0 { u64::MAX } else { RECOMPRESSED_BYTES_PER_STEP };
+        Choice { kept_bytes, file_bytes: config.value_file_bytes, value_bytes_min, recompressed_bytes_max }
     }
 
     /// Returns whether `record` is an old version that is so small in memory, with its share of its base, that writing
@@ -77,7 +84,8 @@ impl Choice {
 impl Builder {
     /// Takes a key that was generated for [`VALUE_FILE_MAGIC`], or none for a plaintext file.
     pub(crate) fn new(key: Option<WriteKey>) -> Builder {
-        Builder { key, bytes: VALUE_FILE_MAGIC.to_vec(), items: Vec::new(), encoder: Encoder::default() }
+        let bytes = VALUE_FILE_MAGIC.to_vec();
+        Builder { key, bytes, items: Vec::new(), encoder: Encoder::default(), recompressed_bytes: 0 }
     }
 
     /// Returns the master key, or `None` for plaintext.
@@ -94,6 +102,10 @@ impl Builder {
         !self.is_empty() && self.bytes.len() as u64 >= file_bytes
     }
 
+    fn is_complete(&self, choice: Choice) -> bool {
+        self.is_full(choice.file_bytes) || self.recompressed_bytes >= choice.recompressed_bytes_max
+    }
+
     /// Reserves capacity for `bytes` more, so that the buffer does not double.
     pub(crate) fn reserve(&mut self, bytes: u64) {
         self.bytes.reserve_exact((bytes + bytes / 16) as usize);
@@ -104,7 +116,7 @@ impl Builder {
         let history = &mvcc.history;
         self.reserve(choice.file_bytes);
         for at in history.passed.iter().filter(|at| !history.bases.is_needed(**at)) {
-            if self.is_full(choice.file_bytes) {
+            if self.is_complete(choice) {
                 break;
             }
             self.add_resident(history.get(*at).expect("a passed record is in the history"));
@@ -112,7 +124,7 @@ impl Builder {
         let mut considered = Considered::default();
         let mut unplaced_bytes = history.unplaced_bytes();
         for record in history.range(history.place_next..).take(PASSED_RECORDS_MAX) {
-            if self.is_full(choice.file_bytes) || unplaced_bytes <= choice.kept_bytes {
+            if self.is_complete(choice) || unplaced_bytes <= choice.kept_bytes {
                 break;
             }
             unplaced_bytes -= record.encoded_len() as u64;
@@ -137,6 +149,7 @@ impl Builder {
             return self.add(record, record.stored_contents().value);
         }
         let value = record.value();
+        self.recompressed_bytes += value.len() as u64;
         let frame = self.encoder.compress(&value, &[]);
         self.add(record, frame.as_deref().unwrap_or(&value));
     }

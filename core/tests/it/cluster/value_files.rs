@@ -277,3 +277,15 @@ fn small_deltas_stay_in_memory_until_they_are_compacted_but_the_newest_version_m
     cluster.ask(leader, Request::Compact(pb::CompactionRequest { revision, physical: true })).expect("it compacts");
     assert_eq!(is_on_disk(&cluster), [true]);
 }
+
+#[test]
+fn a_member_without_threads_ends_a_file_after_a_few_megabytes_of_deltas() {
+    let (mut cluster, leader) = with_versions(30, 240_000);
+    cluster.config_mut(leader).value_file_bytes = 300_000;
+    cluster.config_mut(leader).value_file_value_bytes_min = 1;
+    cluster.open(leader);
+    cluster.leader();
+    write(&mut cluster, leader, 0..3 * KEYS);
+    let (_, first_bytes) = cluster.node(leader).view().value_files().next().expect("a file");
+    assert!(first_bytes < 30_000, "{first_bytes}");
+}
