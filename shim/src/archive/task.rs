@@ -29,6 +29,8 @@ const DIVERGED_REMEDY: &str = "the cluster was cloned or rolled back: stop any c
                                and then delete the object log/diverged";
 const WRONG_KEY: &str = "this member's keys do not open the archive";
 const WRONG_KEY_REMEDY: &str = "put the same key first in the key files of all members, and keep their own after it";
+const UNREADABLE: &str = "cannot archive a base image, because a value is damaged";
+const UNREADABLE_REMEDY: &str = "unless a peer repairs it, overwrite or delete the key, and compact";
 
 /// The archiver of a running member.
 pub(super) struct Task {
@@ -222,6 +224,11 @@ impl Task {
             Event::BaseStored(at) => tracing::info!(revision = at.revision, "archived a base image"),
             Event::BaseAbandoned => {
                 tracing::warn!("abandoned a base image, because its upload made no progress or memory is low")
+            }
+            Event::BaseUnreadable(value) => {
+                self.metrics.failures.inc();
+                tracing::error!(value, "next-step" = UNREADABLE_REMEDY, "{UNREADABLE}");
+                self.demands.report(&Progress::Waiting(format!("{UNREADABLE}: {value}; {UNREADABLE_REMEDY}")));
             }
             Event::Gap(index) => {
                 self.metrics.gaps.inc();

@@ -5,7 +5,7 @@ use crate::archive::names::Base;
 use crate::log::SnapshotMeta;
 use crate::pinned::Pinned;
 use crate::snapshot::SnapshotWriter;
-use crate::state_machine::Unreadable;
+use crate::state_machine::{Position, Record, Unreadable};
 use crate::time::Instant;
 
 /// A part has at least this many chunks, so that it exceeds its intended size by little.
@@ -21,18 +21,21 @@ pub(super) struct BaseUpload {
     /// It is set by the first measurement of the memory.
     pub pinned: Option<Pinned>,
     writer: SnapshotWriter,
+    /// The record at which the last base has failed. It is read first, so that no part is stored in vain.
+    suspect: Option<Record>,
     /// The part that is to be stored next, and whether it is the last.
     part: Option<(Vec<u8>, bool)>,
 }
 
 impl BaseUpload {
-    pub fn begin(member: &MemberState<'_>, upload: u64) -> BaseUpload {
+    pub fn begin(member: &MemberState<'_>, upload: u64, suspect: Option<Position>) -> BaseUpload {
         let view = member.view;
         // A restore begins a new log, so it needs only the current term, to start above it.
         let meta = SnapshotMeta { index: view.applied(), term: member.status.term, conf_state: view.conf_state() };
         let writer = SnapshotWriter::new(view.clone(), meta, view.cluster_id());
         let base = Base { at: member.point(), upload, parts: 0 };
-        BaseUpload { base, progressed_at: member.now, pinned: None, writer, part: None }
+        let suspect = suspect.and_then(|at| view.store.mvcc.history.get(at)).cloned();
+        BaseUpload { base, progressed_at: member.now, pinned: None, writer, suspect, part: None }
     }
 
     /// Returns the name and the contents of the first part that is not stored.
@@ -49,6 +52,9 @@ impl BaseUpload {
     }
 
     fn write_part(&mut self, about_bytes: usize) -> Result<(Vec<u8>, bool), Box<Unreadable>> {
+        if let Some(suspect) = self.suspect.take() {
+            suspect.try_value()?;
+        }
         let mut plain = Vec::new();
         while plain.len() < about_bytes {
             let Some(chunk) = self.writer.try_next_chunk(about_bytes / CHUNKS_PER_PART)? else {

@@ -108,7 +108,7 @@ impl Health {
 pub enum Event {
     /// A base is complete.
     BaseStored(Point),
-    /// A base was given up, because the store made no progress, memory is scarce, or a value is damaged.
+    /// A base was given up, because the store made no progress, or memory is scarce.
     BaseAbandoned,
     /// The archive lacks the entries before this index, and this member does not have them.
     Gap(LogIndex),
@@ -128,6 +128,8 @@ pub enum Event {
     Expired(Point),
     /// This base meets the last [`Archiver::demand_base`].
     DemandMet(Point),
+    /// A base was given up, because this value cannot be read from disk. Another is tried after a pause.
+    BaseUnreadable(String),
 }
 
 /// The request that is planned or in flight.
@@ -143,6 +145,8 @@ enum Job {
     PutSegment(Segment, Entries),
     Audit,
     PutPart,
+    /// Replaces a part that cannot be built. Its request has no effect, and its reply is ignored.
+    AbandonBase,
     /// A failure of the following delays nothing else, because a policy may forbid them.
     CopyKeyLink(History, KeyLink),
     Inventory,
@@ -416,7 +420,7 @@ impl Archiver {
         match self.job.as_mut().expect(PLANNED) {
             Job::ListHistories => Request::ListHistories,
             Job::List => self.listing.as_ref().expect(PLANNED).request(history),
-            Job::CatchUp => Request::CatchUp,
+            Job::CatchUp | Job::AbandonBase => Request::CatchUp,
             Job::PutMarker(name) => put(history.join(name), &[]),
             Job::PutKeyLink(link) => put(history.join(&link.name()), &self.own_keys.secret_of(*link)),
             Job::CopyKeyLink(other, link) => put(other.join(&link.name()), &self.own_keys.secret_of(*link)),
@@ -425,7 +429,7 @@ impl Archiver {
             Job::Audit => self.upkeep.audit_listing().expect(PLANNED).request(history),
             Job::PutPart => match self.upkeep.upload.as_mut().expect(PLANNED).next_part(self.config.object_bytes) {
                 Ok((name, plain)) => put(history.join(&name), plain),
-                Err(_) => self.abandon_unreadable_base(),
+                Err(value) => self.abandon_unreadable_base(&value),
             },
             Job::Inventory => self.upkeep.full_store.listing.as_ref().expect(PLANNED).request(history),
             Job::ReadPeerClock => Request::ReadPeerClock,
@@ -449,6 +453,7 @@ impl Archiver {
             (Job::CopyKeyLink(history, link), reply) => self.upkeep.link_copied(history, link, reply.is_some()),
             (Job::Inventory, Some(Reply::Page(page))) => self.upkeep.full_store.add(page, now, &self.config),
             (Job::Inventory, None) => self.upkeep.full_store.listing = None,
+            (Job::AbandonBase, _) => self.upkeep.damaged_bases.count(now),
             (Job::ReadPeerClock, reply) => self.peer_clock_read(reply),
             (Job::DeleteAbandoned(_), reply) => self.upkeep.abandoned_part_deleted(reply.is_some()),
             (Job::Delete, reply) => self.continue_deletion(reply),

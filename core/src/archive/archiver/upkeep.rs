@@ -19,7 +19,7 @@ use crate::archive::requests::{Listing, Page, Reply, Request};
 use crate::input::MemoryUse;
 use crate::pinned::Pinned;
 use crate::seed;
-use crate::state_machine::StoreView;
+use crate::state_machine::{Position, StoreView, Unreadable};
 use crate::time::{Instant, nanos};
 use crate::types::LogIndex;
 
@@ -76,6 +76,9 @@ pub(super) struct Upkeep {
     pub upload: Option<BaseUpload>,
     /// The parts of abandoned bases. They would expire only after later bases, for which they may leave no space.
     abandoned_parts: Vec<String>,
+    /// The bases in a row that have needed a damaged value, and the last such value.
+    pub damaged_bases: Backoff,
+    damaged_value: Option<Position>,
     pub full_store: FullStore,
     repairs: Backoff,
     /// The links that other histories lack: those to store now, and those to try again after the next audit.
@@ -146,6 +149,7 @@ impl Upkeep {
     pub fn start_over(&mut self) {
         self.distrust();
         self.repairs = Backoff::default();
+        self.damaged_bases = Backoff::default();
         self.stop_reading();
         self.read_at = None;
     }
@@ -199,12 +203,13 @@ impl Archiver {
 
     /// Abandons a base that needs a damaged value, which the member repairs meanwhile. Returns a request in place of
     /// the one that was planned.
-    pub(super) fn abandon_unreadable_base(&mut self) -> Request {
+    pub(super) fn abandon_unreadable_base(&mut self, value: &Unreadable) -> Request {
         let parts = self.upkeep.upload.take().map(BaseUpload::abandon);
         self.upkeep.abandoned_parts.extend(parts.unwrap_or_default());
-        self.events.push(Event::BaseAbandoned);
-        self.job = Some(Job::ReadPeerClock);
-        Request::ReadPeerClock
+        self.upkeep.damaged_value = Some(value.at);
+        self.events.push(Event::BaseUnreadable(value.to_string()));
+        self.job = Some(Job::AbandonBase);
+        Request::CatchUp
     }
 
     /// Abandons a base before the memory that it pins raises the NOMEMORY alarm. Call it like [`Archiver::expire`].
@@ -312,7 +317,7 @@ impl Archiver {
                 self.upkeep.repairs.count(member.now);
             }
             let id = Base::upload_id(run.since, seed::draw(self.seed, &[member.now.as_nanos()]));
-            self.upkeep.upload = Some(BaseUpload::begin(member, id));
+            self.upkeep.upload = Some(BaseUpload::begin(member, id, self.upkeep.damaged_value));
         }
     }
 
@@ -368,12 +373,16 @@ impl Archiver {
                 self.demand > Some(base.index) || is_old && !self.is_flushing && newest.at.index < member.view.applied()
             }
         };
-        is_due && upkeep.upload.is_none() && self.writes_log(member) && !member.view.is_unloaded()
+        let first_pause = self.config.percent_of_lag(PAUSE_PERCENT);
+        let may_retry = upkeep.damaged_bases.is_over(member.now, first_pause, self.config.idle_interval);
+        is_due && may_retry && upkeep.upload.is_none() && self.writes_log(member) && !member.view.is_unloaded()
     }
 
     pub(super) fn part_stored(&mut self, now: Instant) {
         if let Some(BaseUpload { base, .. }) = self.upkeep.upload.take_if(|upload| upload.part_stored(now)) {
             self.events.push(Event::BaseStored(base.at));
+            self.upkeep.damaged_bases = Backoff::default();
+            self.upkeep.damaged_value = None;
             self.upkeep.note_base(base);
             self.upkeep.audit_again();
         }

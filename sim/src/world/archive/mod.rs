@@ -152,7 +152,9 @@ impl World<'_> {
     fn note_archiver_event(&mut self, machine: MachineId, event: ArchiverEvent) {
         let member = self.archiving.members.get_mut(&machine).expect("it starts with its member");
         match event {
-            ArchiverEvent::BaseAbandoned => self.run.mark(Mark::ArchiveBaseAbandoned),
+            ArchiverEvent::BaseAbandoned | ArchiverEvent::BaseUnreadable(_) => {
+                self.run.mark(Mark::ArchiveBaseAbandoned)
+            }
             ArchiverEvent::Gap(_) => self.run.mark(Mark::ArchiveGap),
             ArchiverEvent::Broken(_) => self.run.mark(Mark::ArchiveBroken),
             ArchiverEvent::Branched(_) => self.run.mark(Mark::ArchiveBranched),

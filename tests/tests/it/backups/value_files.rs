@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use detcd_tests::calls::wait_for;
 use etcd_client::WatchOptions;
 
+use super::point_in_time::text;
 use super::*;
 use crate::monitoring::metric;
 
@@ -33,7 +34,10 @@ async fn connect(cluster: &Cluster, member: usize) -> Client {
 /// Starts a cluster, and writes until most values of each member are on disk.
 fn filled(members: usize) -> Cluster {
     let options = ClusterOptions { program: launch::detcd(), members, flags: vec![NO_BUDGET.into()] };
-    let cluster = Cluster::start(&options).expect("the members start");
+    write_values(Cluster::start(&options).expect("the members start"))
+}
+
+fn write_values(cluster: Cluster) -> Cluster {
     block_on(async {
         let mut client = connect(&cluster, 0).await;
         for first in (0..KEYS).step_by(10) {
@@ -41,12 +45,19 @@ fn filled(members: usize) -> Cluster {
             client.txn(Txn::new().and_then(puts)).await.expect("it writes");
         }
     });
-    (0..members).for_each(|member| wait_for_files(&cluster, member));
+    (0..cluster.members().len()).for_each(|member| wait_for_files(&cluster, member));
     cluster
 }
 
 fn wait_for_files(cluster: &Cluster, member: usize) {
     wait_for("value files", || metric(cluster, member, "detcd_value_files", &[]) >= 3.0);
+}
+
+/// Adds flags for the next start of the first member.
+fn add_flags(cluster: &mut Cluster, flags: &[&str]) {
+    let mut arguments = cluster.members()[0].arguments().to_vec();
+    arguments.extend(flags.iter().map(ToString::to_string));
+    cluster.set_arguments(0, arguments);
 }
 
 /// Flips a bit in the value of one of the first keys, and returns the file that has it.
@@ -71,6 +82,15 @@ fn lists_all(cluster: &Cluster, member: usize) -> bool {
     let Ok(listed) = block_on(list) else { return false };
     assert!(listed.kvs().iter().map(|kv| kv.value().to_vec()).eq((0..KEYS).map(value)));
     true
+}
+
+/// Stops a sole member once its checkpoint refers to a damaged value of key 5. Returns the file that has it.
+fn stop_with_damage(cluster: &mut Cluster) -> PathBuf {
+    let file = damage(cluster, 0, 5);
+    assert!(!lists_all(cluster, 0));
+    wait_for("the checkpoint", || cluster.members()[0].log().contains("saved snapshot to disk"));
+    cluster.terminate(0).expect("it stops");
+    file
 }
 
 #[test]
@@ -134,10 +154,7 @@ fn a_sole_member_refuses_what_needs_a_damaged_value_until_that_is_compacted() {
 #[test]
 fn verify_promises_no_repair_to_a_sole_member() {
     let mut cluster = filled(1);
-    damage(&cluster, 0, 5);
-    assert!(!lists_all(&cluster, 0));
-    wait_for("the checkpoint", || cluster.members()[0].log().contains("saved snapshot to disk"));
-    cluster.terminate(0).expect("it stops");
+    stop_with_damage(&mut cluster);
     let (status, report) = super::verify::json(&cluster.members()[0].data_dir(), &[]);
     assert_eq!((status, &report["damage"]["repairable"]), (1, &false.into()), "{report}");
 }
@@ -171,4 +188,19 @@ fn a_backup_and_a_directory_restore_into_value_files_from_which_a_joiner_gets_it
         wait_for("a list at the joiner", || lists_all(&cluster, joiner));
         wait_for_files(&cluster, joiner);
     }
+}
+
+#[test]
+fn the_archiver_names_a_damaged_value_and_pauses_between_its_bases() {
+    let mut cluster = filled(1);
+    let archive = cluster.folder().join("archive");
+    stop_with_damage(&mut cluster);
+    add_flags(&mut cluster, &["--archive-url", text(&archive)]);
+    cluster.restart(0).expect("it has its data");
+    let failures = || cluster.members()[0].log().matches("cannot archive a base image").count();
+    wait_for("a second attempt", || failures() >= 2);
+    assert!(failures() < 6, "{} attempts", failures());
+    let log = cluster.members()[0].log();
+    assert!(log.lines().any(|line| line.contains("cannot archive") && line.contains(&key(5))), "{log}");
+    assert!(!log.contains("no peer has answered"), "{log}");
 }
