@@ -22,10 +22,12 @@ use crate::proto::etcdserverpb as pb;
 use crate::seed;
 use crate::snapshot::checkpoint_name;
 use crate::state_machine::store::{Settled, Store};
+use crate::state_machine::value_file::SPOOLED_NUMBERS;
 use crate::state_machine::{
-    Command, Compressor, MemberAction, MemberChange, StateMachine, StoreView, parse_value_file_name,
+    Command, Compressor, MemberAction, MemberChange, StateMachine, StoreView, parse_value_file_name, value_file_name,
 };
 use crate::types::{ClusterId, LogIndex, NodeId};
+use crate::values::directory::ValueDirectory;
 use crate::voters::BINDINGS_SINCE;
 use crate::wal::{EntryReader, ReadFile, Recovered, Recovery, WalConfig, directory_ids, draw_directory_id};
 
@@ -43,6 +45,7 @@ pub struct Survivor {
     /// The IDs that the directory has stored.
     directories: Vec<u64>,
     last_value_file: u64,
+    lost_value_files: Vec<(String, u64)>,
 }
 
 impl Survivor {
@@ -76,7 +79,15 @@ impl Survivor {
         let pending = uncommitted.filter_map(added_member).collect();
         let last_value_file = listing.files.iter().filter_map(|(name, _)| parse_value_file_name(name)).max();
         let last_value_file = last_value_file.unwrap_or(0);
-        Ok(Survivor { log, state, this_member, pending, directories: directory_ids(listing), last_value_file })
+        let lost_value_files = lost_value_files(state.as_view(), listing);
+        let directories = directory_ids(listing);
+        Ok(Survivor { log, state, this_member, pending, directories, last_value_file, lost_value_files })
+    }
+
+    /// Returns the value files that are missing or too short, with the sizes that they should have.
+    #[doc(hidden)]
+    pub fn lost_value_files(&self) -> &[(String, u64)] {
+        &self.lost_value_files
     }
 
     /// Returns the cluster ID. The new cluster keeps it, because clients may know it.
@@ -150,6 +161,14 @@ impl Survivor {
         write_state(&config, encryption, &view, meta, term, target, perform)?;
         Ok(view)
     }
+}
+
+fn lost_value_files(view: &StoreView, listing: &Listing) -> Vec<(String, u64)> {
+    let listed = ValueDirectory::new(listing).files;
+    let is_lost = |(number, size_bytes): &(u64, u64)| {
+        *number < SPOOLED_NUMBERS && listed.get(number).is_none_or(|file| file.size_bytes < *size_bytes)
+    };
+    view.value_files().filter(is_lost).map(|(number, size_bytes)| (value_file_name(number), size_bytes)).collect()
 }
 
 /// Returns the member that an entry adds, if any.

@@ -61,6 +61,20 @@ pub enum ForceError {
         `detcd verify DIR... --save FILE` and restore that"
     )]
     Damaged(HaltReason),
+    /// Value files are missing or too short, and only the other members could repair them.
+    #[error(
+        "--force-new-cluster: {count} value file(s) are missing or too short. Force a member that is intact. If there \
+        is none, give up the values in the first with `truncate -s {size_bytes} {}`, and start again",
+        file.display()
+    )]
+    LostValues {
+        /// The number of such files.
+        count: usize,
+        /// The first of them.
+        file: PathBuf,
+        /// The size that it should have.
+        size_bytes: u64,
+    },
     /// The member's data cannot be recovered or rewritten.
     #[error("--force-new-cluster: {0}")]
     Halted(HaltReason),
@@ -151,6 +165,10 @@ async fn force(
     }
     if survivor.breaks_hold(node) {
         return Err(ForceError::BreaksHold);
+    }
+    if let lost @ [(file, size_bytes), ..] = survivor.lost_value_files() {
+        let file = config.data_dir.join(file);
+        return Err(ForceError::LostValues { count: lost.len(), file, size_bytes: *size_bytes });
     }
     let cluster = survivor.cluster_id();
     let checks: Vec<_> = others.iter().map(|other| check_unreachable(config, cluster, other, dialer)).collect();

@@ -204,3 +204,24 @@ fn the_archiver_names_a_damaged_value_and_pauses_between_its_bases() {
     assert!(log.lines().any(|line| line.contains("cannot archive") && line.contains(&key(5))), "{log}");
     assert!(!log.contains("no peer has answered"), "{log}");
 }
+
+/// Follows the advice of `ForceError::LostValues`.
+#[test]
+fn a_member_that_lacks_a_value_file_is_forced_only_once_the_operator_gives_up_its_values() {
+    let mut cluster = filled(1);
+    let joiner = cluster.prepare_joining(&[0]);
+    let learner = Some(etcd_client::MemberAddOptions::new().with_is_learner());
+    let url = cluster.members()[joiner].peer_url();
+    block_on(async { connect(&cluster, 0).await.member_add([url], learner).await }).expect("it is added");
+    let path = stop_with_damage(&mut cluster);
+    let size_bytes = path.metadata().expect("it exists").len();
+    std::fs::remove_file(&path).expect("it exists");
+    add_flags(&mut cluster, &["--force-new-cluster"]);
+    cluster.launch(0).expect("it starts");
+    assert!(!cluster.wait_exit(0, std::time::Duration::from_secs(60)).expect("it refuses").success());
+    let log = cluster.members()[0].log();
+    assert!(log.contains(&format!("`truncate -s {size_bytes} {}`", path.display())), "{log}");
+    std::fs::File::create(&path).and_then(|file| file.set_len(size_bytes)).expect("it is writable");
+    cluster.restart(0).expect("it is forced");
+    assert!(cluster.members()[0].log().contains("forcing restart member"));
+}
