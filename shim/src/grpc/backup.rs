@@ -7,8 +7,9 @@ use detcd_core::StoreView;
 use detcd_core::api::{self, STORAGE_VERSION};
 use detcd_core::backup::BackupWriter;
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::state_machine::ReadError;
 use detcd_core::types::Revision;
-use detcd_wire::grpc::Status;
+use detcd_wire::grpc::{Code, Status};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
@@ -89,7 +90,9 @@ impl Services {
             };
             let (piece, rest) = self.calls.spawn_blocking(make, ()).await;
             backup = rest;
-            let Some(piece) = piece.map_err(|value| status::of_read(value.into()))? else { break };
+            // etcd's client would retry Unavailable without a limit, and a sole member's damage lasts.
+            let lost = |value| Status::new(Code::DataLoss, status::of_read(ReadError::Unreadable(value)).message);
+            let Some(piece) = piece.map_err(lost)? else { break };
             checksum.update(&piece);
             // A piece need not be a whole number of blobs, and only the last blob may be short.
             unsent.extend_from_slice(&piece);

@@ -225,3 +225,17 @@ fn a_member_that_lacks_a_value_file_is_forced_only_once_the_operator_gives_up_it
     cluster.restart(0).expect("it is forced");
     assert!(cluster.members()[0].log().contains("forcing restart member"));
 }
+
+#[test]
+fn a_backup_of_a_damaged_value_fails_with_a_code_that_clients_do_not_retry() {
+    let cluster = filled(1);
+    damage(&cluster, 0, 5);
+    let saved = block_on(async {
+        let mut stream = connect(&cluster, 0).await.snapshot().await?;
+        while stream.message().await?.is_some() {}
+        Ok(())
+    });
+    let Err(etcd_client::Error::GRpcStatus(status)) = saved else { panic!("{saved:?}") };
+    assert_eq!(format!("{:?}", status.code()), "DataLoss");
+    assert!(status.message().contains(&key(5)), "{status}");
+}
