@@ -47,6 +47,11 @@ pub(super) struct Changes {
 }
 
 impl Changes {
+    /// Returns an empty list that begins at `revision`.
+    pub fn since(revision: Revision) -> Changes {
+        Changes { since: revision, ..Changes::default() }
+    }
+
     /// Adds a change of a key, unless it is known.
     fn add(&mut self, revision: Revision, key: &[u8], is_deletion: bool) -> &mut Change {
         let key = Bytes::copy_from_slice(key);
@@ -61,7 +66,7 @@ impl Changes {
     pub async fn of_cluster(host: &Host, client: &Client, keys: &Keys, newest: Revision) -> Result<Changes, String> {
         let mut compacted = 1;
         'again: loop {
-            let mut changes = Changes { since: compacted, ..Changes::default() };
+            let mut changes = Changes::since(compacted);
             for (number, (key, range_end)) in keys.ranges() {
                 let create = pb::WatchCreateRequest { key, range_end, start_revision: compacted, ..Default::default() };
                 let mut responses = client.stream::<pb::WatchResponse>("Watch/Watch", requests(host, create)).await?;

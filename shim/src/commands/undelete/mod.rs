@@ -98,13 +98,13 @@ async fn perform(host: &Host, args: &Undelete) -> Result<(), String> {
     let target = deletion.map_or(args.target, |deletion| Target::Revision(deletion - 1));
     let Former { keys: former, revision, is_archived } = sources.read_former(target).await?;
     // The pages need not be of one revision: each write compares its own key.
-    let current = sources.read_cluster(0).await?;
+    let (current, damaged) = sources.read_current().await?;
     let existing = current.iter().map(|kv| kv.key.clone()).collect();
     if former.is_empty() {
         sources.print_remainder(changes, revision, &existing).await;
         return Err(format!("no such key existed at revision {revision}"));
     }
-    let mut write_back = WriteBack::plan(args, client, former, current).await?;
+    let mut write_back = WriteBack::plan(args, client, former, current, &damaged).await?;
     if !args.is_dry_run {
         let failed = |error| format!("{error}; some keys may have been written; repeat with --revision {revision}");
         write_back.execute(host, client).await.map_err(failed)?;
@@ -150,11 +150,20 @@ fn is_foreign(location: &Location, own: Option<History>) -> Result<bool, String>
     Ok(Some(named.trunk()) != own || Archive::open(&reader, named, &Keyring::default())?.is_shared())
 }
 
+/// Returns whether an error says that the member cannot read a value from disk.
+fn is_damage(error: &str) -> bool {
+    error.contains(Status::ValueUnreadable.message())
+}
+
 impl Sources<'_> {
     async fn changes_in_cluster(&self) -> Result<Changes, String> {
-        match self.is_foreign {
-            true => Ok(Changes::default()),
-            false => Changes::of_cluster(self.host, self.client, &self.keys, self.revision).await,
+        if self.is_foreign {
+            return Ok(Changes::default());
+        }
+        match Changes::of_cluster(self.host, self.client, &self.keys, self.revision).await {
+            // A watch does not get past a damaged value, so the archive replaces the history, as after a compaction.
+            Err(why) if is_damage(&why) && self.archive.is_some() => Ok(Changes::since(self.revision)),
+            changes => changes,
         }
     }
 
@@ -222,6 +231,7 @@ impl Sources<'_> {
                     return Ok(Former { keys, revision, is_archived: false });
                 }
                 Err(error) if error.is(Status::Compacted) => format!("revision {revision} is compacted"),
+                Err(error) if is_damage(&error.message) => error.into(),
                 Err(error) => return Err(error.into()),
             },
             _ => "--time: only an archive has times".to_string(),
@@ -259,6 +269,31 @@ impl Sources<'_> {
 
     async fn read_cluster(&self, revision: Revision) -> Result<Vec<KeyValue>, CallError> {
         self.keys.read(revision, async |request| self.client.call("KV/Range", &request).await).await
+    }
+
+    /// Reads the keys as they are. Also returns those whose values are damaged, and therefore left empty.
+    async fn read_current(&self) -> Result<(Vec<KeyValue>, BTreeSet<Bytes>), CallError> {
+        let range = async |request: &pb::RangeRequest| self.client.call::<pb::RangeResponse>("KV/Range", request).await;
+        let mut damaged = BTreeSet::new();
+        let page = async |request: pb::RangeRequest| {
+            let mut page = match range(&request).await {
+                Err(error) if is_damage(&error.message) => {
+                    range(&pb::RangeRequest { keys_only: true, ..request }).await?
+                }
+                page => return page,
+            };
+            for kv in &mut page.kvs {
+                let get = pb::RangeRequest { key: kv.key.clone(), ..Default::default() };
+                match range(&get).await {
+                    Ok(found) => found.kvs.into_iter().for_each(|whole| *kv = whole),
+                    Err(error) if is_damage(&error.message) => _ = damaged.insert(get.key),
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(page)
+        };
+        let current = self.keys.read(0, page).await?;
+        Ok((current, damaged))
     }
 
     /// Opens the history that was named, or else the cluster's. It waits a while for the latter to be current.

@@ -1,7 +1,7 @@
 //! Decides which former values are written back, and writes them unless their keys change meanwhile.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use detcd_core::api::Status;
@@ -55,11 +55,12 @@ impl WriteBack {
         client: &Client,
         mut former: Vec<KeyValue>,
         current: Vec<KeyValue>,
+        damaged: &BTreeSet<Bytes>,
     ) -> Result<WriteBack, CallError> {
         let current: BTreeMap<Bytes, KeyValue> = current.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
         let (count, mut leases, mut items) = (former.len(), BTreeMap::from([(0, true)]), Vec::new());
         let differs = |now: &KeyValue, kv: &KeyValue| now.value != kv.value || args.overwrites && now.lease != kv.lease;
-        former.retain(|kv| current.get(&kv.key).is_none_or(|now| differs(now, kv)));
+        former.retain(|kv| damaged.contains(&kv.key) || current.get(&kv.key).is_none_or(|now| differs(now, kv)));
         // Owners come before their dependents, which a controller would otherwise collect as garbage.
         former.sort_by_key(|kv| kv.create_revision);
         for mut former in former {

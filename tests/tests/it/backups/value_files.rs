@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use detcd_tests::calls::wait_for;
 use etcd_client::WatchOptions;
 
-use super::point_in_time::text;
+use super::point_in_time::{archiving, detcd, text};
 use super::*;
 use crate::monitoring::metric;
 
@@ -238,4 +238,19 @@ fn a_backup_of_a_damaged_value_fails_with_a_code_that_clients_do_not_retry() {
     let Err(etcd_client::Error::GRpcStatus(status)) = saved else { panic!("{saved:?}") };
     assert_eq!(format!("{:?}", status.code()), "DataLoss");
     assert!(status.message().contains(&key(5)), "{status}");
+}
+
+#[test]
+fn undelete_replaces_a_damaged_value_from_the_archive_and_no_other() {
+    let (cluster, archive) = archiving(&[NO_BUDGET, "--archive-max-lag", "200ms"]);
+    let cluster = write_values(cluster);
+    let endpoint = &cluster.endpoints()[0];
+    assert!(detcd(&["archive-now", "--endpoints", endpoint]).0);
+    damage(&cluster, 0, 5);
+    let revision = (1 + KEYS / 10).to_string();
+    let selection = ["undelete", "k", "--prefix", "--overwrite", "--revision", &revision];
+    let (is_done, said) =
+        detcd(&[&selection[..], &["--endpoints", endpoint, "--archive-url", text(&archive)]].concat());
+    assert!(is_done && said.contains("from the archive") && said.contains("wrote 1 "), "{said}");
+    assert!(lists_all(&cluster, 0));
 }
