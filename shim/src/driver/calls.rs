@@ -40,7 +40,7 @@ const SHARE_PARTS: usize = 64;
 const LONG_READS_MAX: usize = 4;
 
 /// The maximum number of concurrent reads of a few values from disk. They mostly wait.
-const DISK_READS_MAX: usize = 16;
+pub(crate) const DISK_READS_MAX: usize = 16;
 
 /// The maximum number of concurrent `RangeStream` calls. Each pins the view of the store from which it started.
 pub const CHUNKED_RANGES_MAX: usize = 256;

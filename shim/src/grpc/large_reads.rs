@@ -24,7 +24,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use super::SHORT_BYTES_MAX;
 use super::producer::{Produced, RANGE_EVICTABLE_AFTER, STALL_TIMEOUT, Stalled, must_release, unaffordable};
 use super::status::{of_read, to_grpc};
-use crate::driver::calls::{Calls, Unread};
+use crate::driver::calls::{Calls, DISK_READS_MAX, Unread};
 use crate::driver::lanes::{Lanes, Turn};
 use crate::metrics::LargeReadMetrics;
 use crate::os::environment::Limit;
@@ -43,6 +43,11 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 const MODEST_PARTS: usize = 256;
 /// The approximate CPU time that a connection's task needs to encrypt and send a byte.
 const SEND_NANOS_PER_BYTE: u64 = 1;
+/// A read is a list if it returns more keys than this, and otherwise a get.
+const GET_KEYS_MAX: usize = 8;
+/// The concurrent disk reads of all lists, and of one connection's. The rest are for gets and watch events.
+const LIST_READS_MAX: usize = DISK_READS_MAX / 4 * 3;
+const OWN_LIST_READS_MAX: usize = DISK_READS_MAX / 2;
 
 /// The large reads of a member.
 pub struct LargeReads {
@@ -61,6 +66,7 @@ pub struct LargeReads {
     released: Notify,
     /// The memory for waiting reads, in units of [`TICKET_BYTES`].
     waiting_free: Semaphore,
+    list_reads_free: Arc<Semaphore>,
 }
 
 #[derive(Default)]
@@ -78,12 +84,24 @@ struct Account {
     turns: Turns,
 }
 
-/// A connection's places in the queues for slices, scans and memory.
-#[derive(Clone, Default)]
+/// A connection's places in the queues for slices, scans, memory and the disk.
+#[derive(Clone)]
 struct Turns {
     slice: Turn,
     scan: Turn,
     memory: Turn,
+    list_reads: Arc<Semaphore>,
+}
+
+impl Default for Turns {
+    fn default() -> Turns {
+        Turns {
+            slice: Turn::default(),
+            scan: Turn::default(),
+            memory: Turn::default(),
+            list_reads: Arc::new(Semaphore::new(OWN_LIST_READS_MAX)),
+        }
+    }
 }
 
 /// The connection and the revision of a large read.
@@ -104,6 +122,8 @@ pub(super) struct Ticket {
     turns: Turns,
     /// When the read stops waiting for memory.
     deadline: Instant,
+    /// Whether its disk reads count as those of a list.
+    is_list: bool,
 }
 
 /// A response that fits in one piece.
@@ -150,6 +170,7 @@ impl LargeReads {
         Arc::new(LargeReads {
             calls: Arc::clone(calls),
             waiting_free: Semaphore::new(memory.budget_bytes() / WAITING_PARTS / TICKET_BYTES),
+            list_reads_free: Arc::new(Semaphore::new(LIST_READS_MAX)),
             memory,
             piece_bytes: calls.host().limit(Limit::ResponsePiece, SHORT_BYTES_MAX),
             slices: Lanes::new(calls, metrics.busy_seconds.clone()),
@@ -183,6 +204,7 @@ impl LargeReads {
             let result = async {
                 let (encoder, totals) = ticket.plan(unread, progress).await?;
                 ticket.reader.lower_revision(&totals);
+                ticket.is_list = totals.keys > GET_KEYS_MAX;
                 Ok::<_, ReadError>((ticket.reply(encoder).await?, totals))
             };
             // A short response keeps its ticket, and so its memory charge, until the connection's task receives it.
@@ -194,22 +216,16 @@ impl LargeReads {
     /// Returns a planned response as a message. A long one first waits for its memory, so await this only on a task of
     /// its own.
     pub(super) async fn reply(self: &Arc<Self>, reader: Reader, encoder: Encoder) -> Result<Box<dyn Reply>, ReadError> {
-        if encoder.remaining_bytes() <= self.piece_bytes {
-            return self.short(encoder).await;
+        let is_short = encoder.remaining_bytes() <= self.piece_bytes;
+        if is_short && !encoder.reads_disk() {
+            return Ok(Box::new(Short(encoder)));
         }
-        let (mut ticket, bytes) = (self.ticket(reader), self.bytes_to_send(&encoder));
-        if !ticket.hold(bytes, 0) {
+        let mut ticket = self.ticket(reader);
+        let bytes = self.bytes_to_send(&encoder);
+        if !is_short && !ticket.hold(bytes, 0) {
             ticket.wait_for(bytes, encoder.held_bytes()).await?;
         }
         Ok(ticket.reply(encoder).await?.0)
-    }
-
-    /// Returns a response that fits in one piece, after reading the values that it has on disk.
-    async fn short(&self, mut encoder: Encoder) -> Result<Box<dyn Reply>, ReadError> {
-        if !encoder.reads_disk() {
-            return Ok(Box::new(Short(encoder)));
-        }
-        Ok(Box::new(Encoded(self.calls.read_disk(move || encoder.try_next_parts(usize::MAX)).await?)))
     }
 
     /// Returns the memory that a planned response needs. A long one reserves only one piece: those already handed to
@@ -238,7 +254,7 @@ impl LargeReads {
         self.metrics.running.inc();
         // A write has taken effect, so its response is worth a longer wait.
         let deadline = self.calls.host().now() + if reader.has_written { STALL_TIMEOUT } else { self.calls.timeout() };
-        Ticket { reads: Arc::clone(self), reader, bytes: 0, turns: account.turns.clone(), deadline }
+        Ticket { reads: Arc::clone(self), reader, bytes: 0, turns: account.turns.clone(), deadline, is_list: true }
     }
 }
 
@@ -268,6 +284,18 @@ impl Ticket {
             job()
         };
         lanes.run(turn, Duration::ZERO, job).await
+    }
+
+    /// Runs a job that reads values from disk. Those of lists take turns, and leave some of the reads to gets.
+    async fn read_disk<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
+        let mut permits = Vec::new();
+        if self.is_list {
+            for free in [&self.turns.list_reads, &self.reads.list_reads_free] {
+                permits.push(Arc::clone(free).acquire_owned().await.expect("this semaphore is never closed"));
+            }
+        }
+        let (result, _permits) = self.reads.calls.read_disk(move || (job(), permits)).await;
+        result
     }
 
     /// Sets the memory that the read holds, and returns whether it fits. It may grow until the connection has half of
@@ -354,11 +382,19 @@ impl Ticket {
         }
     }
 
+    /// Returns a response that fits in one piece, after reading the values that it has on disk.
+    async fn short(&self, mut encoder: Encoder) -> Result<Box<dyn Reply>, ReadError> {
+        if !encoder.reads_disk() {
+            return Ok(Box::new(Short(encoder)));
+        }
+        Ok(Box::new(Encoded(self.read_disk(move || encoder.try_next_parts(usize::MAX)).await?)))
+    }
+
     /// Starts the task that encodes a long response. For a short one, returns the ticket as well.
     async fn reply(self, encoder: Encoder) -> Result<(Box<dyn Reply>, Option<Ticket>), ReadError> {
         let length = encoder.remaining_bytes();
         if length <= self.reads.piece_bytes {
-            return Ok((self.reads.short(encoder).await?, Some(self)));
+            return Ok((self.short(encoder).await?, Some(self)));
         }
         let host = self.reads.calls.host().clone();
         let parts = Produced::spawn(&host, |pieces| self.encode(encoder, pieces));
@@ -398,7 +434,7 @@ impl Ticket {
             let job = move || (encoder.try_next_parts(piece_bytes), encoder);
             // The lanes are sized for the CPUs, and a disk needs more reads at once.
             let (piece, rest) = if reads_disk {
-                reads.calls.read_disk(job).await
+                self.read_disk(job).await
             } else {
                 reads.slices.run(&self.turns.slice, sending, job).await
             };

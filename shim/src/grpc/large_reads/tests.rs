@@ -158,3 +158,30 @@ async fn a_burst_of_reads_waits_although_running_ones_hold_all_the_memory() {
     drop(running);
     assert!(futures_util::future::try_join_all(waits).await.is_ok());
 }
+
+#[tokio::test]
+async fn lists_leave_disk_reads_to_other_connections_and_to_gets() {
+    let reads = large_reads(&FakeNode::new(1));
+    let ticket = |connection: &Arc<Peer>| {
+        reads.ticket(Reader { connection: Arc::clone(connection), revision: 1, has_written: false })
+    };
+    let disk = Arc::new(tokio::sync::RwLock::new(()));
+    let _stalled = disk.write().await;
+    let (started, mut starts) = mpsc::unbounded_channel();
+    for share in [OWN_LIST_READS_MAX, LIST_READS_MAX - OWN_LIST_READS_MAX] {
+        let connection = Arc::default();
+        for _ in 0..DISK_READS_MAX {
+            let list = ticket(&connection);
+            let disk = Arc::clone(&disk);
+            let started = started.clone();
+            tokio::spawn(async move { list.read_disk(move || (started.send(()), drop(disk.blocking_read()))).await });
+        }
+        for _ in 0..share {
+            starts.recv().await.expect("each connection has its share");
+        }
+    }
+    let mut get = ticket(&Arc::default());
+    get.is_list = false;
+    tokio::time::timeout(Duration::from_secs(60), get.read_disk(|| {})).await.expect("it does not wait for lists");
+    assert!(starts.is_empty());
+}
