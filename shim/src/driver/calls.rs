@@ -330,6 +330,11 @@ impl Calls {
         StreamId(self.next_stream.fetch_add(1, Ordering::Relaxed))
     }
 
+    /// Returns how many requests may be pending.
+    pub(crate) fn calls_max(&self) -> usize {
+        self.calls_max
+    }
+
     /// Returns the number of pending requests.
     pub fn waiting(&self) -> usize {
         self.calls_max.saturating_sub(self.calls_free.available_permits())

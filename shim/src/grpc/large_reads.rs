@@ -19,7 +19,7 @@ use detcd_core::state_machine::ReadError;
 use detcd_core::types::Revision;
 use detcd_wire::{Memory, Part, Peer, Pieces, Reply, grpc};
 use futures_util::TryStreamExt;
-use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::SHORT_BYTES_MAX;
 use super::producer::{Produced, RANGE_EVICTABLE_AFTER, STALL_TIMEOUT, Stalled, must_release, unaffordable};
@@ -67,6 +67,8 @@ pub struct LargeReads {
     /// The memory for waiting reads, in units of [`TICKET_BYTES`].
     waiting_free: Semaphore,
     list_reads_free: Arc<Semaphore>,
+    /// The places of gets that wait for their connection's turn at the disk.
+    queued_gets_free: Semaphore,
 }
 
 #[derive(Default)]
@@ -91,6 +93,7 @@ struct Turns {
     scan: Turn,
     memory: Turn,
     list_reads: Arc<Semaphore>,
+    gets: Arc<Semaphore>,
 }
 
 impl Default for Turns {
@@ -100,6 +103,7 @@ impl Default for Turns {
             scan: Turn::default(),
             memory: Turn::default(),
             list_reads: Arc::new(Semaphore::new(OWN_LIST_READS_MAX)),
+            gets: Arc::new(Semaphore::new(DISK_READS_MAX)),
         }
     }
 }
@@ -171,6 +175,7 @@ impl LargeReads {
             calls: Arc::clone(calls),
             waiting_free: Semaphore::new(memory.budget_bytes() / WAITING_PARTS / TICKET_BYTES),
             list_reads_free: Arc::new(Semaphore::new(LIST_READS_MAX)),
+            queued_gets_free: Semaphore::new(calls.calls_max()),
             memory,
             piece_bytes: calls.host().limit(Limit::ResponsePiece, SHORT_BYTES_MAX),
             slices: Lanes::new(calls, metrics.busy_seconds.clone()),
@@ -199,8 +204,15 @@ impl LargeReads {
             progress => progress,
         };
         let reader = Reader { connection: Arc::clone(connection), revision: unread.view.revision(), has_written };
-        let (mut ticket, (done, planned)) = (self.ticket(reader), oneshot::channel());
+        let is_get = match &progress {
+            Progress::Done(encoder, totals) => encoder.reads_disk() && totals.keys <= GET_KEYS_MAX,
+            _ => !Planner::takes(&unread.request),
+        };
+        let mut ticket = self.ticket(reader);
+        let turn = if is_get && !has_written { Some(ticket.queue_get().await?) } else { None };
+        let (done, planned) = oneshot::channel();
         let _task = self.calls.host().spawn(async move {
+            let _turn = turn;
             let result = async {
                 let (encoder, totals) = ticket.plan(unread, progress).await?;
                 ticket.reader.lower_revision(&totals);
@@ -284,6 +296,21 @@ impl Ticket {
             job()
         };
         lanes.run(turn, Duration::ZERO, job).await
+    }
+
+    /// Waits until the connection has few enough gets from disk under way. Until then, a get reserves no memory, like
+    /// a pending request, and the number of such gets has the same limit.
+    async fn queue_get(&self) -> Result<OwnedSemaphorePermit, Status> {
+        let reads = &self.reads;
+        let turn = match reads.queued_gets_free.try_acquire() {
+            Ok(_place) => {
+                let turn = Arc::clone(&self.turns.gets).acquire_owned();
+                reads.calls.host().within(reads.calls.timeout(), turn).await.and_then(Result::ok)
+            }
+            Err(_) => None,
+        };
+        reads.metrics.refused.inc_by(turn.is_none().into());
+        turn.ok_or(Status::TooManyRequests)
     }
 
     /// Runs a job that reads values from disk. Those of lists take turns, and leave some of the reads to gets.

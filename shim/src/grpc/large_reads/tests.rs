@@ -1,8 +1,9 @@
 //! Tests the memory limits of large reads (contract, section 1, "Large reads").
 
-use detcd_core::api::ReadRequest;
+use detcd_core::api::{ReadRequest, Request};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::state_machine::{Command, StateMachine};
+use detcd_core::testing::cluster::Cluster;
 
 use super::*;
 use crate::driver::fake_node::FakeNode;
@@ -184,4 +185,28 @@ async fn lists_leave_disk_reads_to_other_connections_and_to_gets() {
     get.is_list = false;
     tokio::time::timeout(Duration::from_secs(60), get.read_disk(|| {})).await.expect("it does not wait for lists");
     assert!(starts.is_empty());
+}
+
+#[tokio::test]
+async fn a_burst_of_gets_from_disk_takes_turns_instead_of_memory() {
+    const GETS: usize = 1_000;
+    let mut cluster = Cluster::new(1, |config| {
+        config.value_budget_bytes = Some(0);
+        config.value_file_bytes = 1;
+    });
+    cluster.run_ms(3_000);
+    let put = pb::PutRequest { key: "a".into(), value: vec![1; 30_000].into(), ..Default::default() };
+    cluster.ask(0, Request::Put(put)).expect("it writes");
+    cluster.run_ms(100);
+    let view = cluster.node(0).view();
+    let reads = large_reads(&FakeNode::new(GETS));
+    let connection = Arc::default();
+    let get = async |_| {
+        let request = ReadRequest::Range(pb::RangeRequest { key: "a".into(), ..Default::default() });
+        let unread = Unread { request, view: view.clone(), header: Default::default() };
+        reads.answer(&connection, unread).await.err().map(|error| error.status())
+    };
+    // This cluster has no reader of value files, so a get that reaches the disk fails there.
+    let errors = futures_util::future::join_all((0..GETS).map(get)).await;
+    assert_eq!(errors, vec![Some(Status::ValueUnreadable); GETS]);
 }
