@@ -121,6 +121,8 @@ spec:
           valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
         - name: MEMBERS
           value: detcd-members.$(NAMESPACE).svc
+        - name: TMPDIR
+          value: /var/lib/detcd
         command:
         - detcd
         - --name=$(POD)

@@ -87,3 +87,9 @@ def test_a_user_is_declared_once(capfd):
 def test_each_pod_finds_its_leader_priority_under_its_name():
     command = pod("fullnameOverride=db,leaderPriorities={2,1,0}")["containers"][0]["command"]
     assert "--leader-priority=db-0=2,db-1=1,db-2=0" in command
+
+
+def test_the_temporary_directory_is_on_a_writable_volume():
+    container = pod(ALL)["containers"][0]
+    directory = next(one["value"] for one in container["env"] if one["name"] == "TMPDIR")
+    assert {"name": "data", "mountPath": directory} in container["volumeMounts"]

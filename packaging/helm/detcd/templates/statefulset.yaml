@@ -91,6 +91,9 @@ spec:
           valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
         - name: MEMBERS
           value: {{ $name }}-members.$(NAMESPACE).svc
+        {{- /* Tools that run in the pod keep values in a temporary file, and the root is read-only. */}}
+        - name: TMPDIR
+          value: /var/lib/detcd
         {{- if dig "limits" "memory" "" (.Values.resources | default dict) }}
         - name: ETCD_MEMORY_LIMIT_BYTES
           valueFrom: {resourceFieldRef: {resource: limits.memory}}
