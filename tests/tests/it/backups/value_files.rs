@@ -88,7 +88,10 @@ fn lists_all(cluster: &Cluster, member: usize) -> bool {
 fn stop_with_damage(cluster: &mut Cluster) -> PathBuf {
     let file = damage(cluster, 0, 5);
     assert!(!lists_all(cluster, 0));
-    wait_for("the checkpoint", || cluster.members()[0].log().contains("saved snapshot to disk"));
+    wait_for("a checkpoint after the damage", || {
+        let log = cluster.members()[0].log();
+        log.split_once("found a damaged value").is_some_and(|(_, later)| later.contains("saved snapshot to disk"))
+    });
     cluster.terminate(0).expect("it stops");
     file
 }
