@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use detcd_core::NodeConfig;
+use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::Member;
 use detcd_history::client::StepCalls;
 use detcd_sim::faults::{Episode, Strike};
@@ -17,7 +18,7 @@ use crate::clients::{Clients, Members, planned};
 use crate::event::Event;
 use crate::flags;
 use crate::host::executor::spawn;
-use crate::host::world::{StepsSoFar, World, machine_of, within};
+use crate::host::world::{World, machine_of, within};
 use crate::nemesis::Nemesis;
 
 struct Servers<'a> {
@@ -63,7 +64,9 @@ async fn interpret(mut steps: Interpreter, clients: &Rc<Clients>, nemesis: &Rc<N
         let next = steps.poll(world.now(), &mut stage);
         if world.settings.is_for_program {
             let has_timed_fault = steps.last_fault_end(&stage).is_some();
-            world.amendments().steps = StepsSoFar { begun: steps.progress().collect(), has_timed_fault };
+            let so_far = &mut world.amendments().steps;
+            so_far.begun = steps.progress().collect();
+            so_far.has_timed_fault = has_timed_fault;
         }
         match next {
             Next::WakeAt(at) => {
@@ -108,6 +111,11 @@ impl Stage for Servers<'_> {
         let has_users = self.world.plan.users.is_some() || !self.world.settings.users.is_empty();
         if std::mem::replace(&mut self.boots[call.machine], boots) != boots || has_users {
             self.calls.disconnect(call.machine);
+        }
+        if let Request::MemberRemove(removal) = &call.request
+            && let Some(member) = self.members().iter().find(|member| member.id == removal.id)
+        {
+            self.world.amendments().steps.removals.insert(member.machine, call.step);
         }
         let calls = Rc::clone(&self.calls);
         let inputs = self.inputs.clone();

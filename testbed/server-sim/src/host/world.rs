@@ -103,6 +103,8 @@ pub(crate) struct StepsSoFar {
     pub begun: Vec<detcd_sim::steps::Progress>,
     /// Whether one of their faults has a duration, and has not run out.
     pub has_timed_fault: bool,
+    /// By machine, the index of the last step that has asked for its member's removal.
+    pub removals: SortedMap<MachineId, usize>,
 }
 
 pub(crate) struct Draws {

@@ -110,18 +110,20 @@ fn cuts_calls(kind: FaultKind) -> bool {
         || kind.is_fatal_on_disk()
 }
 
-/// Only calls that reach a member are measured, and a resumed watch counts as a new one. So some faults can hide what a
-/// bound is about.
+/// Only calls that reach a member are measured, and a resumed watch counts as a new one. So whatever keeps the program
+/// from a member can hide what a bound is about.
 fn unmeasured(expect: &Expect, account: &Account) -> Option<String> {
     if expect.watch_lag_p99_ms_max.is_some() && account.has_broken_watch {
         return Some("the time to resume a watch that was cut was not measured".into());
     }
-    let name = account.faults.iter().find(|fault| cuts_calls(fault.kind))?.kind.name();
+    let fault = account.faults.iter().find(|fault| cuts_calls(fault.kind)).map(|it| format!("`{}`", it.kind.name()));
+    let removal = account.steps.removed.map(|machine| format!("the removal of {machine}"));
+    let cause = fault.or(removal).or(account.unreached.map(|machine| format!("a failed connection to {machine}")))?;
     if expect.bounds_calls() {
-        Some(format!("the outage of calls that `{name}` kept from the members was not measured"))
+        Some(format!("the outage of calls that {cause} kept from the members was not measured"))
     } else if expect.leases_lost_max.is_some() && account.has_expiry {
-        Some(format!("a lease has expired, and `{name}` may have kept its keepalives from the members"))
+        Some(format!("a lease has expired, and {cause} may have kept its keepalives from the members"))
     } else {
-        expect.watch_lag_p99_ms_max.map(|_| format!("the time to resume a watch after `{name}` was not measured"))
+        expect.watch_lag_p99_ms_max.map(|_| format!("the time to resume a watch after {cause} was not measured"))
     }
 }

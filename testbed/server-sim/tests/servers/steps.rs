@@ -12,6 +12,7 @@ use serde_json::Value;
 use tempfile::{NamedTempFile, TempDir};
 use tokio::time::sleep;
 
+use crate::effects::{client_of, why_inconclusive};
 use crate::reruns::drive;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_detcd-serve");
@@ -103,6 +104,41 @@ fn heal_cancels_the_remaining_steps_and_starts_the_members_that_they_have_added(
         assert!(client.member_list().await?.members().iter().any(|member| member.name() == "m4"));
         Ok(())
     });
+}
+
+#[test]
+fn a_removal_is_met_by_a_refused_connection_and_leaves_an_outage_unmeasured() {
+    let run = |bound: &str, turns_to_it: bool| {
+        let fields = format!("nodes = 3\nsteps = ['sleep 1s', {{ until = 'member remove m1' }}, 'sleep 5s']\n{bound}");
+        why_inconclusive(&fields, async move |sim| {
+            sim.outlast_faults().await?;
+            if turns_to_it {
+                assert!(client_of(sim, 0).await?.put("k", "v", None).await.is_err());
+            }
+            Ok(client_of(sim, 1).await?.put("k", "v", None).await.map(drop)?)
+        })
+    };
+    assert_eq!(run("", true), None);
+    assert!(run("", false).is_some());
+    let why = run("expect.write_outage_ms_max = 60_000", true).expect("it is inconclusive");
+    assert!(why.contains("the removal of m1 kept from the members"), "{why}");
+}
+
+#[test]
+fn an_error_counts_for_one_step() {
+    let steps = "'sleep 6s', 'defrag', { until = 'member remove m1' }, { do = 'defrag', via = 'm2' }, 'sleep 1s'";
+    let failure = test(steps).find_failure(async |sim| {
+        let mut client = client_of(sim, 0).await?;
+        sleep(Duration::from_secs(6)).await;
+        loop {
+            if let Err(error) = client.put("k", "v", None).await {
+                sim.outlast_faults().await?;
+                return Err(error.into());
+            }
+        }
+    });
+    let story = failure.expect("it fails").story;
+    assert!(matches!(&story[..], [line] if line.contains("after the step `until member remove m1`")), "{story:?}");
 }
 
 #[tokio::test]

@@ -189,6 +189,11 @@ impl Causes {
         self.active.is_empty() && self.open.is_empty()
     }
 
+    /// Returns the machines on which a member has been started.
+    pub fn machines(&self) -> impl Iterator<Item = MachineId> {
+        self.statuses.keys().copied()
+    }
+
     fn hindering(&self, machine: MachineId, from: Nanos, to: Nanos) -> impl Iterator<Item = (usize, &Fault)> {
         let ended = self.spans.iter().filter(move |it| it.machine == machine && it.from <= to && from <= it.to);
         let open = self.open.iter().filter(move |((_, own), since)| *own == machine && **since <= to);

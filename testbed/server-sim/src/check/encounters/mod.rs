@@ -99,6 +99,8 @@ pub(crate) struct Account {
     pub has_early_expiry: bool,
     /// Whether a watch was cut or compacted, also if the program has not noticed.
     pub has_broken_watch: bool,
+    /// A member to which the program could not connect, whatever the cause.
+    pub unreached: Option<MachineId>,
     /// The faults that started, those that are most likely to have harmed the program first.
     pub faults: Vec<Episode>,
     /// How many of those, from the first on, the program has met.
@@ -273,17 +275,20 @@ impl Encounters {
         causes.first().map(|index| self.causes.faults[index].episode)
     }
 
+    fn describe_mishap(&self, at: Nanos, mishap: &Mishap) -> String {
+        let what = match mishap.kind {
+            MishapKind::Refused => "was refused",
+            MishapKind::Unanswered => "was not answered",
+            MishapKind::Stalled => "stalled",
+            MishapKind::Broken => "broke",
+        };
+        format!("a connection to {} {what} at {}", mishap.machine, self.time(at))
+    }
+
     fn effects_on_connections(&self) -> Vec<Effect> {
         let effect = |(at, mishap): &(Nanos, Mishap)| {
             let causes = self.causes.of_mishap(*at, mishap);
-            let what = match mishap.kind {
-                MishapKind::Refused => "was refused",
-                MishapKind::Unanswered => "was not answered",
-                MishapKind::Stalled => "stalled",
-                MishapKind::Broken => "broke",
-            };
-            let text =
-                format!("a connection to {} {what} at {}{}", mishap.machine, self.time(*at), self.cause(&causes));
+            let text = self.describe_mishap(*at, mishap) + &self.cause(&causes);
             let fault = Some(self.episode(&causes)?);
             Some(Effect { at: *at, text, sort: "failed connections", harm: Harm::Slight, fault })
         };
@@ -331,6 +336,7 @@ impl Encounters {
         let mut seen = BTreeSet::new();
         faults.retain(|(_, episode)| seen.insert(episode.id));
         let expired = &self.served.leases.expired;
+        let is_unreached = |it: &&Mishap| matches!(it.kind, MishapKind::Refused | MishapKind::Unanswered);
         Account {
             has_called: self.has_called || tally.of(Symptom::ConnectionFailed) + tally.of(Symptom::WatchDelayed) > 0,
             tally,
@@ -340,6 +346,7 @@ impl Encounters {
             has_expiry: !expired.is_empty(),
             has_early_expiry: expired.iter().any(|it| it.early_by() >= SECOND),
             has_broken_watch: self.served.watches.values().any(|watch| watch.broken.is_some()),
+            unreached: self.mishaps.iter().map(|(_, it)| it).find(is_unreached).map(|it| it.machine),
             effects,
             refusals: self.refusals.clone(),
             steps: Steps::default(),
