@@ -24,6 +24,18 @@ pub fn why_inconclusive(fields: &str, body: impl AsyncFn(Sim) -> Outcome + Send 
     Some(failure.violation)
 }
 
+/// Returns the story of a test on three members, whose `body` must fail.
+fn story_of(body: impl AsyncFn(Sim) -> Outcome + Send + Sync + 'static) -> String {
+    let test = Test::new("story").scenario("name = 'x'\nnodes = 3\nprogram = {}").seeds(0..1).shrink_runs(0);
+    test.out(env!("CARGO_TARGET_TMPDIR")).find_failure(body).expect("it fails").story.join("\n")
+}
+
+/// Returns the index of a follower, which is not the third member.
+async fn follower(sim: Sim) -> Outcome<usize> {
+    let status = client_of(sim, 0).await?.status().await?;
+    Ok(usize::from(status.leader() == status.header().ok_or("no header")?.member_id()))
+}
+
 pub async fn client_of(sim: Sim, member: usize) -> Outcome<Client> {
     Ok(sim.connect(&sim.endpoints()[member..=member], Some(ConnectOptions::new().with_timeout(SECOND))).await?)
 }
@@ -194,9 +206,7 @@ async fn null_test_serve_meets_timed_faults_unless_they_do_nothing() -> Outcome 
 fn a_follower_that_is_down_is_met_only_by_a_program_that_turns_to_it() {
     for (kind, turns_to_it) in [("crash", false), ("kill", true), ("crash", true)] {
         let why = why_inconclusive("nodes = 3", async move |sim| {
-            let status = client_of(sim, 0).await?.status().await?;
-            let first_leads = status.leader() == status.header().ok_or("no header")?.member_id();
-            let follower = usize::from(first_leads);
+            let follower = follower(sim).await?;
             let mut other = client_of(sim, 2).await?;
             let _watch = other.watch("k", None).await?;
             sim.fault(&format!("kind = '{kind}', place = 'm{}'", follower + 1)).await?;
@@ -318,4 +328,20 @@ async fn an_entry_without_an_effect_and_what_is_left_out_are_listed_but_leave_a_
     assert!(result["verdict"] == "ok" && result["status"] == 0, "{result:#}");
     assert_eq!(result["untested"], json!(expected));
     Ok(())
+}
+
+#[test]
+fn the_story_tells_that_a_late_write_has_undone_a_newer_one() {
+    let story = story_of(async |sim| {
+        let follower = follower(sim).await?;
+        let mut late = client_of(sim, follower).await?;
+        late.put("state", "new", None).await?;
+        sim.fault(&format!("kind = 'isolate', place = 'm{}', duration_ms = 500", follower + 1)).await?;
+        assert!(timeout(SECOND / 5, late.put("state", "running", None)).await.is_err());
+        client_of(sim, 2).await?.put("state", "done", None).await?;
+        sleep(5 * SECOND).await;
+        assert_eq!(late.get("state", None).await?.kvs()[0].value(), b"done");
+        Ok(())
+    });
+    assert!(story.contains("at revision 4, and so undid revision 3, which set the key to \"done\""), "{story}");
 }

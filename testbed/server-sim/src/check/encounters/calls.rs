@@ -136,6 +136,11 @@ impl Encounters {
             let undone = undone(revision, again);
             return undone.map_or((text.clone(), Harm::Possible), |it| (text + &it, Harm::Suspect));
         }
+        let overtaken_at = self.followers(call).filter_map(Call::written).min().filter(|_| call.struck_by.is_none());
+        if let Some(undone) = overtaken_at.and_then(|first| undone(first - 1, revision)) {
+            let text = format!("was delayed, and {loss}; it committed after a later call, at revision {revision}");
+            return (text + &undone, Harm::Suspect);
+        }
         text += &retry.map(|retry| describe_retry(retry, self.served.zero)).unwrap_or_default();
         let later = Vec::from_iter(self.followers(call).filter(|it| answered_at(it) >= Some(revision)).filter(touches));
         let write = |it: &&Call| Some((it.at, self.served.changes(it.written()?).find(|kv| kv.key == own.key)?));
