@@ -345,3 +345,16 @@ fn the_story_tells_that_a_late_write_has_undone_a_newer_one() {
     });
     assert!(story.contains("at revision 4, and so undid revision 3, which set the key to \"done\""), "{story}");
 }
+
+#[test]
+fn a_restart_is_met_even_if_its_time_is_over_before_the_member_has_exited() {
+    let why = why_inconclusive("nodes = 3", async |sim| {
+        let follower = follower(sim).await?;
+        sleep(SECOND).await;
+        sim.fault(&format!("kind = 'restart', place = 'm{}', duration_ms = 1", follower + 1)).await?;
+        sleep(SECOND / 100).await;
+        while client_of(sim, follower).await?.get("k", None).await.is_ok() {}
+        Ok(())
+    });
+    assert_eq!(why, None);
+}

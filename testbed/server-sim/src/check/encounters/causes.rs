@@ -8,7 +8,7 @@ use detcd_sim::faults::{Episode, Links};
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::FaultKind::SyncStall;
-use detcd_sim::scenario::FaultKind::{self, ConnectionStall, DiskStall, LeaderChange, Pause};
+use detcd_sim::scenario::FaultKind::{self, ConnectionStall, DiskStall, LeaderChange, Pause, Restart};
 use detcd_sim::scenario::kinds::Victim;
 use detcd_sim::sorted::{SortedMap, SortedSet};
 
@@ -105,6 +105,8 @@ pub(super) struct Causes {
     pub faults: SortedMap<usize, Fault>,
     /// The indexes of those that can hinder members now.
     active: SortedSet<usize>,
+    /// The restarts whose process has not exited yet. It looks healthy while it drains, which may outlast the fault.
+    draining: SortedSet<usize>,
     /// The status of each member whose process runs.
     statuses: SortedMap<MachineId, Option<NodeStatus>>,
     /// By fault and member, the start of each span that has not ended.
@@ -122,18 +124,30 @@ impl Causes {
         if !matches!(reach, Reach::Aimed | Reach::Clients) {
             self.active.insert(index);
         }
+        if episode.kind == Restart {
+            self.draining.insert(index);
+        }
         self.update(now);
     }
 
     pub fn end(&mut self, now: Nanos, index: usize) {
         self.faults.get_mut(&index).into_iter().for_each(|fault| fault.to = Some(now));
-        self.active.remove(&index);
+        if !self.draining.contains(&index) {
+            self.active.remove(&index);
+        }
         self.update(now);
     }
 
     /// Notes the status of a member after a step, or that its process has ended.
     pub fn set_status(&mut self, now: Nanos, machine: MachineId, status: Option<NodeStatus>) {
         self.statuses.insert(machine, status);
+        let has_exited = |index: &usize| status.is_none() && self.faults[index].strikes(machine);
+        for index in Vec::from_iter(self.draining.iter().copied().filter(has_exited)) {
+            self.draining.remove(&index);
+            if self.faults[&index].to.is_some() {
+                self.active.remove(&index);
+            }
+        }
         self.update(now);
     }
 
