@@ -68,7 +68,10 @@ impl Encounters {
                 return effect("failed keepalives", (format!("failed{cause}"), Harm::Slight));
             }
             Some((_, Outcome::Unknown)) => {}
-            Some(_) => return effect("failed calls", self.after_failure(call, &format!("was refused{cause}"))),
+            Some(_) => {
+                let error = call.status.map(|status| format!(" with \"{}\"", status.message())).unwrap_or_default();
+                return effect("failed calls", self.after_failure(call, &format!("was refused{error}{cause}")));
+            }
         }
         let revisions = (call.after + 1..=self.served.revision()).take(NEIGHBOURS_MAX);
         let unexplained = revisions.filter(|revision| fault.kind != LostRequest && !explained.contains(revision));
@@ -99,9 +102,9 @@ impl Encounters {
         }
         let keys = key_ranges(&call.request);
         let is_alike = |it: &&Call| it.request.name() == call.request.name() && key_ranges(&it.request) == keys;
-        match self.followers(call).find(is_alike) {
-            Some(it) => (format!("{what}; a similar call was answered at {}", self.time(it.at)), Harm::Slight),
-            None => (format!("{what}; no similar call was answered later"), Harm::Unlikely),
+        match self.followers(call).filter(|it| it.response().is_some()).find(is_alike) {
+            Some(it) => (format!("{what}; a similar call succeeded at {}", self.time(it.at)), Harm::Slight),
+            None => (format!("{what}; no similar call succeeded later"), Harm::Unlikely),
         }
     }
 
