@@ -1,10 +1,14 @@
 //! Validates a fault that a user asks for during a run.
 
+use detcd_sim::plan::Plan;
 use detcd_sim::scenario::levels::Level;
 use detcd_sim::scenario::{Count, FaultKind, FaultSpec};
 
+/// A full disk refuses only the next WAL segment. One of this size, such as the default, outlasts a test.
+const LASTING_SEGMENT_BYTES: u64 = 32 << 20;
+
 /// Checks that `fault` can start now. Without a duration, most kinds last until the cluster is healed.
-pub(crate) fn check(fault: &FaultSpec, level: Level) -> Result<(), String> {
+pub(crate) fn check(fault: &FaultSpec, level: Level, plan: &Plan) -> Result<(), String> {
     let kind = fault.kind;
     if !level.supports(kind) {
         return Err(format!("fault `{}` is not available here", kind.name()));
@@ -18,6 +22,9 @@ pub(crate) fn check(fault: &FaultSpec, level: Level) -> Result<(), String> {
     }
     if fault.duration_ms.is_none() && !kind.can_end_early() {
         return Err(format!("fault `{}` requires `duration_ms`", kind.name()));
+    }
+    if kind == FaultKind::NoSpace && plan.nodes.iter().all(|node| node.wal_segment_bytes >= LASTING_SEGMENT_BYTES) {
+        return Err("fault `no-space` needs small WAL segments; set `knobs.wal_segment_bytes = 1024`".into());
     }
     FaultSpec { at_ms: Some(vec![0]), ..fault.clone() }.check().map_err(|(_, message)| message)
 }

@@ -68,7 +68,7 @@ async fn answer(
             fields.retain(|_, value| !value.is_null());
             let table = toml::Value::try_from(fields).map_err(|error| invalid(error.to_string()))?;
             let fault = FaultSpec::parse(&table.to_string()).map_err(invalid)?;
-            demand::check(&fault, Level::Serve).map_err(invalid)?;
+            demand::check(&fault, Level::Serve, &nemesis.world().plan).map_err(invalid)?;
             if process_faults::KINDS.contains(&fault.kind) && !has_process {
                 let needed = "a command that `serve` has started, and whose stdin is not a terminal";
                 return Err(invalid(format!("fault `{}` is not available here: it needs {needed}", fault.kind.name())));

@@ -97,7 +97,7 @@ impl Sim {
     /// Fails if the fault is invalid or has no target.
     pub async fn fault(self, fields: &str) -> Outcome {
         let fault = FaultSpec::parse(&format!("{{ {fields} }}"))?;
-        demand::check(&fault, Level::RustTest)?;
+        demand::check(&fault, Level::RustTest, &world().plan)?;
         on_cluster(async move |nemesis| nemesis.inject(&fault).await.map(drop)).await
     }
 

@@ -373,3 +373,21 @@ fn the_story_quotes_a_refusal_and_takes_no_other_refusal_for_a_recovery() {
     });
     assert!(story.contains("was refused with \"") && !story.contains("; a similar call"), "{story}");
 }
+
+#[test]
+fn a_full_disk_on_demand_is_refused_with_advice_that_makes_it_strike() {
+    const FAULT: &str = "kind = 'no-space'";
+    let why = why_inconclusive("nodes = 1", async |sim| {
+        let error = sim.fault(FAULT).await.expect_err("it is refused").to_string();
+        assert!(error.contains("`knobs.wal_segment_bytes = 1024`"), "{error}");
+        Ok(())
+    });
+    assert!(why.is_some());
+    let why = why_inconclusive("nodes = 1\nknobs.wal_segment_bytes = 1024", async |sim| {
+        let mut client = client_of(sim, 0).await?;
+        sim.fault(FAULT).await?;
+        while client.put("k", [b'v'; 1_000], None).await.is_ok() {}
+        Ok(())
+    });
+    assert_eq!(why, None);
+}
