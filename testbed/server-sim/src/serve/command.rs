@@ -3,8 +3,10 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
+use std::fs;
 use std::io::{self, IsTerminal as _, Read, Write};
 use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -102,6 +104,35 @@ impl ProcessGroup {
     /// Returns the group of a child that has just been started as the leader of one.
     pub fn of(leader: &Child) -> ProcessGroup {
         ProcessGroup(pid_of(leader).expect("it has not been waited for"))
+    }
+
+    /// Returns whether one of its processes has a child in another group. Without `/proc`, it finds none.
+    fn has_stray_child(&self) -> bool {
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let processes = entries.filter_map(|entry| Kinship::read(&entry.path()));
+        let (own, others): (Vec<_>, Vec<_>) = processes.partition(|it| it.group == self.0.as_raw_pid());
+        others.iter().any(|child| own.iter().any(|it| it.pid == child.parent))
+    }
+}
+
+/// The numbers in `/proc/PID/stat`.
+struct Kinship {
+    pid: i32,
+    parent: i32,
+    group: i32,
+}
+
+impl Kinship {
+    /// Returns `None` if `directory` is not that of a live process.
+    fn read(directory: &Path) -> Option<Kinship> {
+        let pid = directory.file_name()?.to_str()?.parse().ok()?;
+        let stat = fs::read(directory.join("stat")).ok()?;
+        // The name, in parentheses, may have any byte.
+        let mut fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace();
+        fields.next().filter(|state| *state != "Z")?;
+        let parent = fields.next()?.parse().ok()?;
+        let group = fields.next()?.parse().ok()?;
+        Some(Kinship { pid, parent, group })
     }
 }
 
@@ -221,6 +252,12 @@ impl Program {
     /// Returns whether it is a command with a process group of its own, which faults can pause and kill.
     pub fn has_group(&self) -> bool {
         matches!(&self.runner, Runner::Process(launch, _) if launch.has_group)
+    }
+
+    /// Returns whether a signal to the command's group would miss a process, such as one under `timeout` or `setsid`.
+    pub fn has_stray_child(&self) -> bool {
+        let Runner::Process(_, process) = &self.runner else { return false };
+        process.group.as_ref().is_some_and(ProcessGroup::has_stray_child)
     }
 
     pub fn pause(&self) {

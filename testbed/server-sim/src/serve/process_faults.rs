@@ -23,8 +23,12 @@ fn active(world: &World) -> Option<FaultKind> {
     [ProgramCrash, ProgramPause].into_iter().find(|kind| tap.faults.values().any(|(active, _)| active == kind))
 }
 
-/// Reports that the active faults of this kind have reached the command.
-fn report_halt(world: &World, kind: FaultKind) {
+/// Reports that the active faults of this kind have reached the command, unless they have missed a part of it.
+fn report_halt(world: &World, kind: FaultKind, has_stray_child: bool) {
+    if has_stray_child {
+        let text = format!("{} misses a process that has left the command's group, and does not count", kind.name());
+        return world.emit(Event::Noted(text));
+    }
     for ((index, _), _) in world.tap.lock().faults.iter().filter(|(_, (active, _))| *active == kind) {
         world.emit(Event::Encountered(Encounter::Halted(*index, None)));
     }
@@ -39,11 +43,12 @@ pub(super) async fn supervise(program: &mut Program, world: &World) -> Result<Op
     loop {
         let fault = active(world);
         let change = world.tap.until(|| active(world) != fault);
+        let has_stray_child = fault.is_some() && program.has_stray_child();
         if fault == Some(ProgramCrash) {
             if let Some(end) = program.kill().await {
                 return Ok(Some(end));
             }
-            report_halt(world, ProgramCrash);
+            report_halt(world, ProgramCrash, has_stray_child);
             note("is killed");
             change.await;
             program.restart()?;
@@ -52,7 +57,7 @@ pub(super) async fn supervise(program: &mut Program, world: &World) -> Result<Op
         }
         if fault.is_some() {
             program.pause();
-            report_halt(world, ProgramPause);
+            report_halt(world, ProgramPause, has_stray_child);
             note("is paused");
         }
         tokio::select! {

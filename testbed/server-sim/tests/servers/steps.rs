@@ -235,6 +235,21 @@ fn a_crash_kills_the_children_of_the_command_and_starts_it_again() -> Outcome {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_short_halt_counts_only_if_no_child_has_left_the_process_group() -> Outcome {
+    for (kind, wrapper, halts) in [("crash", "timeout 60", 0), ("pause", "timeout 60", 0), ("crash", "", 1)] {
+        let child = r#"'"$0" fault begin; until [ -e done ] || [ ! -e x.toml ]; do sleep 0.02; done'"#;
+        let script = format!(
+            r#"if mkdir started; then {wrapper} sh -c {child} "$0" & fi
+            until "$0" fault status | grep '"steps_left":0'; do sleep 0.05; done; touch done"#
+        );
+        let (result, _) = serve(&format!("'program-{kind} for 100ms', 'sleep 200ms'"), "--timeout=1m", &script)?;
+        assert!(result["status"] == 0 && result["runs"][0]["met"]["programs_halted"] == halts, "{kind}: {result:#}");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_paused_command_continues_when_the_fault_ends() -> Outcome {
     // Without the pause, it would see the fault.
     let script = r#""$0" fault begin; until "$0" fault status | grep '"steps_left":0'; do sleep 0.05; done
