@@ -87,9 +87,11 @@ impl<'a> Findings<'a> {
     }
 
     fn notes(&self, run: &Run<'_>) -> Vec<String> {
-        let mut notes = Vec::from_iter(
-            run.story().is_empty().then(|| "no fault changed a call's result, as far as the members saw".into()),
-        );
+        let mut notes = Vec::new();
+        if run.story().is_empty() {
+            notes.push("no fault changed a call's result, as far as the members saw".into());
+            notes.extend(run.account.last_error.iter().map(|error| format!("last error: {error}")));
+        }
         notes.extend(run.warnings.iter().take(WARNINGS_MAX).map(|warning| format!("warning: {warning}")));
         let more = run.warnings.len().saturating_sub(WARNINGS_MAX);
         notes.extend((more > 0).then(|| format!("warning: and {more} more")));

@@ -360,3 +360,17 @@ async fn a_pass_names_each_sort_of_call_and_each_case_that_no_fault_has_hit() ->
     assert_eq!(result["untested"], json!(expected));
     Ok(())
 }
+
+#[tokio::test]
+async fn a_failure_that_no_fault_explains_names_the_last_error() -> Outcome {
+    let file = scenario("")?;
+    std::fs::write(&file, std::fs::read_to_string(&file)? + "\nknobs.quota = '100KB'")?;
+    let program = async |mut client: Client| {
+        while client.put("k", vec![b'v'; 40_000], None).await.is_ok() {}
+        Ok(false)
+    };
+    let result = drive(&[&file.path().to_string_lossy()], program).await?;
+    let line = result["summary"].as_str().and_then(|it| it.lines().find(|line| line.starts_with("last error: ")));
+    assert!(line.is_some_and(|it| it.contains("the put of \"k\"") && it.contains("space exceeded")), "{result:#}");
+    Ok(())
+}

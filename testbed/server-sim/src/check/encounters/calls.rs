@@ -46,6 +46,11 @@ impl Encounters {
         self.served.calls.values().filter_map(|call| self.effect_on_call(call, &mut explained)).collect()
     }
 
+    pub(super) fn last_error(&self) -> Option<String> {
+        let (call, status) = self.served.calls.values().rev().find_map(|call| Some((call, call.status?)))?;
+        Some(format!("{} failed with \"{}\"", names::call(call, &self.served), status.message()))
+    }
+
     /// `explained` has the revisions whose cause is known.
     fn effect_on_call(&self, call: &Call, explained: &mut SortedSet<Revision>) -> Option<Effect> {
         let (symptom, causes) = self.symptom_of_call(call)?;

@@ -107,6 +107,8 @@ pub(crate) struct Account {
     pub faults_met: usize,
     /// The errors of the faults on demand that were refused.
     pub refusals: Vec<String>,
+    /// Describes the last call that a member has answered with an error, whatever the cause.
+    pub last_error: Option<String>,
     pub steps: Steps,
 }
 
@@ -349,6 +351,7 @@ impl Encounters {
             unreached: self.mishaps.iter().map(|(_, it)| it).find(is_unreached).map(|it| it.machine),
             effects,
             refusals: self.refusals.clone(),
+            last_error: self.last_error(),
             steps: Steps::default(),
         }
     }
