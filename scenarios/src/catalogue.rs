@@ -265,11 +265,23 @@ fn runnable(file_name: &str, source: Source) -> Result<Source, UsageError> {
     match Level::missing_for(&source.scenario) {
         Some(Level { section, advice, .. }) => {
             let is_for_program = Extension::installed().is_some_and(|extension| extension.section == "program");
+            if is_for_program {
+                check_steps_beside_program(file_name, source.scenario)?;
+            }
             let advice = if is_for_program { "to test a program, replace it with `[program]`" } else { advice };
             Err(UsageError(format!("{file_name}: the scenario has a `[{section}]` section; {advice}")))
         }
         None => Ok(source),
     }
+}
+
+/// Names a step that `[program]` would refuse. An operator's step implies `[server]`, so the file may not have one.
+fn check_steps_beside_program(file_name: &str, mut scenario: Scenario) -> Result<(), UsageError> {
+    scenario.server = None;
+    scenario.program.get_or_insert_default();
+    scenario.first_step_problem().map_or(Ok(()), |(line, what)| {
+        Err(UsageError(format!("{file_name}:{line}: this step cannot run beside a program: {what}")))
+    })
 }
 
 #[cfg(test)]

@@ -282,10 +282,13 @@ fn a_timeout_or_a_signal_ends_a_paused_command_and_lets_it_clean_up() -> Outcome
 #[test]
 fn a_step_that_cannot_run_beside_a_program_is_refused_with_its_line() -> Outcome {
     let file = tempfile::Builder::new().suffix(".toml").tempfile()?;
-    std::fs::write(&file, "name = 'x'\nnodes = 3\nsteps = ['rate 5',\n'wipe m1']")?;
-    let output = Command::new(PROGRAM).arg("serve").arg(file.path()).args(["--", "true"]).output()?;
-    let message = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(64) && message.contains("x:4: this step cannot run"), "{message}");
+    for (steps, place) in [("'rate 5',\n'wipe m1'", "x:4"), ("'put a 1',\n'backup'", ".toml:4")] {
+        std::fs::write(&file, format!("name = 'x'\nnodes = 3\nsteps = [{steps}]"))?;
+        let output = Command::new(PROGRAM).arg("serve").arg(file.path()).args(["--", "true"]).output()?;
+        let message = String::from_utf8_lossy(&output.stderr);
+        let is_named = message.contains(&format!("{place}: this step cannot run"));
+        assert!(output.status.code() == Some(64) && is_named, "{message}");
+    }
     Ok(())
 }
 
