@@ -234,7 +234,6 @@ fn kinds() -> PossibleValuesParser {
         ("heal", "Ends all faults, cancels the scenario's remaining ones, and waits until all members are ready."),
         ("status", "Prints the members and the active faults."),
         ("partition", "Another name for `isolate`."),
-        ("kill", "Another name for `crash`."),
     ];
     let kinds = FaultKind::ALL.iter().filter(|kind| Level::Serve.supports(**kind)).map(|it| (it.name(), it.means()));
     PossibleValuesParser::new(others.into_iter().chain(kinds).map(|(name, help)| PossibleValue::new(name).help(help)))

@@ -49,6 +49,15 @@ fn mistakes_on_the_command_line_and_omitted_faults_are_named() {
 }
 
 #[test]
+fn the_help_lists_each_kind_of_fault_once() {
+    let (_, text) = run(&["fault", "--help"]);
+    for kind in detcd_sim::scenario::FaultKind::ALL {
+        assert!(text.matches(&format!("- {}:", kind.name())).count() <= 1, "{text}");
+    }
+    assert!(text.contains("- kill:"), "{text}");
+}
+
+#[test]
 fn an_error_in_a_later_run_keeps_the_results_of_the_earlier_ones() {
     let out = tempfile::tempdir().expect("a directory");
     std::os::unix::fs::symlink("/bin/sh", out.path().join("sh")).expect("a link");
