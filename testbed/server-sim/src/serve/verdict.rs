@@ -91,6 +91,9 @@ impl Run<'_> {
     pub fn verdict(&self) -> Verdict {
         match (&self.ending, self.end) {
             (Some(ending), _) if ending.checker == crate::program::CHECKER => Verdict::Failed(ending.detail.clone()),
+            (Some(ending), _) if self.trial.args.faults_for.is_some() => {
+                Verdict::Failed(describe_from(self.zero, ending).replace("`phases.faults_ms`", "--faults-for"))
+            }
             (Some(ending), _) => Verdict::Failed(describe_from(self.zero, ending)),
             (None, End::Interrupted(_)) => Verdict::Stopped,
             (None, End::Skipped) => Verdict::Inconclusive(self.end.to_string()),

@@ -280,6 +280,13 @@ fn a_timeout_or_a_signal_ends_a_paused_command_and_lets_it_clean_up() -> Outcome
 }
 
 #[test]
+fn a_step_that_faults_for_cuts_off_names_that_flag() -> Outcome {
+    let (result, _) = serve("'sleep 1m'", "--faults-for=100ms", r#""$0" fault begin; exec sleep 60"#)?;
+    assert!(result["detail"].to_string().contains("raise --faults-for"), "{result:#}");
+    Ok(())
+}
+
+#[test]
 fn a_step_that_cannot_run_beside_a_program_is_refused_with_its_line() -> Outcome {
     let file = tempfile::Builder::new().suffix(".toml").tempfile()?;
     for (steps, place) in [("'rate 5',\n'wipe m1'", "x:4"), ("'put a 1',\n'backup'", ".toml:4")] {
