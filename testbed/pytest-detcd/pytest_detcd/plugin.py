@@ -19,6 +19,8 @@ ERROR = pytest.StashKey[str]()
 #: The attribute of a report that has the server's summary, if a test that has not failed needs one.
 SUMMARY = "detcd_summary"
 INCONCLUSIVE = "inconclusive"
+#: How long a fixture, or a test that was interrupted, may clean up after its cluster has gone.
+GRACE_S = 5.0
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -174,7 +176,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
         return (yield)
     server, cluster = item.stash[RUN]
     try:
-        with failing_when_ended(server):
+        with failing_when_ended(server, 0):
             cluster._call("POST", "/begin?provisional")
             return (yield)
     finally:
@@ -182,24 +184,48 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
             cluster.heal()
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, object, object]:
+    """Only a function's fixtures can wait for its cluster. Those of wider scopes belong to other nodes."""
+    if RUN not in request.node.stash:
+        return (yield)
+    with failing_when_ended(request.node.stash[RUN][0], GRACE_S):
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True, trylast=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
+    if RUN not in item.stash:
+        return (yield)
+    with failing_when_ended(item.stash[RUN][0], GRACE_S):
+        return (yield)
+
+
 @contextlib.contextmanager
-def failing_when_ended(server: Server) -> Iterator[None]:
-    """Interrupts a test whose cluster has gone, as after `--timeout`. Only the main thread can get the signal."""
+def failing_when_ended(server: Server, grace_s: float) -> Iterator[None]:
+    """Interrupts code whose cluster has gone, as after `--timeout`. Only the main thread can get the signal."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    thread, lock, is_running = threading.get_ident(), threading.Lock(), True
+    thread = threading.get_ident()
+    done = threading.Event()
 
     def interrupt() -> None:
-        with lock:
-            if is_running:
-                signal.pthread_kill(thread, signal.SIGUSR2)
+        while not server.has_ended:
+            if done.wait(0.1):
+                return
+        wait_s = grace_s
+        # The next finalizer may wait for the cluster, too.
+        while not done.wait(wait_s):
+            signal.pthread_kill(thread, signal.SIGUSR2)
+            wait_s = GRACE_S
 
-    previous = signal.signal(signal.SIGUSR2, lambda *_: is_running and pytest.fail("detcd has stopped the test here"))
-    server.on_end = interrupt
+    previous = signal.signal(signal.SIGUSR2, lambda *_: done.is_set() or pytest.fail("detcd has stopped the test here"))
+    watcher = threading.Thread(target=interrupt, daemon=True)
     try:
+        watcher.start()
         yield
     finally:
-        with lock:
-            is_running = False
+        done.set()
+        watcher.join()
         signal.signal(signal.SIGUSR2, previous)

@@ -6,7 +6,7 @@ import queue
 import subprocess
 import tempfile
 import threading
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Generator, Sequence
 from typing import Any
 
 from .programs import find_program
@@ -16,8 +16,8 @@ class Server:
     def __init__(self, flags: Sequence[str], label: Sequence[str]) -> None:
         #: What `--json` prints, once `runs` has ended.
         self.result: dict[str, Any] = {}
-        #: Called on another thread when the process exits, which may be in the middle of a run.
-        self.on_end: Callable[[], None] = lambda: None
+        #: Set on another thread when the process exits, which may be in the middle of a run.
+        self.has_ended = False
         self._command = [find_program("detcd-sim"), "serve", "--driven", "--quiet", *flags, "--", *label]
         self._lines: queue.SimpleQueue[str] = queue.SimpleQueue()
 
@@ -62,4 +62,4 @@ class Server:
         for line in self._process.stdout:
             self._lines.put(line.decode())
         self._lines.put("")
-        self.on_end()
+        self.has_ended = True

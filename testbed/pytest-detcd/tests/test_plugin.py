@@ -162,6 +162,28 @@ def test_known_bug():
         result.stdout.fnmatch_lines([line])
 
 
+def test_a_timeout_also_ends_a_fixture_that_waits(run):
+    result = run("""
+@pytest.fixture
+def stuck_setup(detcd): time.sleep(1000)
+
+@pytest.fixture
+def stuck_teardown(detcd):
+    yield
+    time.sleep(1000)
+
+@pytest.mark.detcd("healthy", "--timeout", "1s")
+def test_setup(stuck_setup): pass
+
+@pytest.mark.detcd("healthy", "--timeout", "1s")
+def test_body_and_teardown(stuck_teardown): time.sleep(1000)
+
+def test_next(detcd): call("put")
+""")
+    result.assert_outcomes(errors=2, failed=1, passed=1)
+    result.stdout.fnmatch_lines(["*the command hangs*"] * 2)
+
+
 def test_an_inconclusive_test_never_shows_as_passed_and_one_flag_fails_it(run, pytester):
     source = """
 @pytest.mark.detcd("clients")
