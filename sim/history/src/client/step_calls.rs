@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
-use detcd_core::api::Request;
+use detcd_core::api::{Request, Status};
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::sorted::SortedMap;
@@ -35,18 +35,23 @@ impl<D: StepDialer> StepCalls<D> {
         StepCalls { are_recorded: true.into(), dialer, timeout, connections: RefCell::default() }
     }
 
-    /// Makes a call, and records it.
+    /// Makes a call, and records it. One that gets no connection has failed, as in a [`Pool`](super::Pool).
     pub async fn call(&self, call: Call) -> Reply {
         let dialer = &self.dialer;
         let deadline = dialer.now() + self.timeout;
         let silence = || if dialer.now() >= deadline { TIMEOUT } else { UNREACHABLE }.to_string();
-        let connection = dialer.within(self.timeout, self.connect(call.machine)).await.flatten().ok_or_else(silence)?;
         let op = if self.are_recorded.get() { dialer.new_op(&call) } else { None };
         if let Some(op) = op {
             dialer.record(HistoryEvent::Invoke { op, client: dialer.new_client(), request: call.request.clone() });
         }
-        let asked = dialer.within(deadline.saturating_sub(dialer.now()), dialer.ask(connection, call.request)).await;
-        let (outcome, message) = asked.unwrap_or((Outcome::Unknown, Some(TIMEOUT.into())));
+        let (outcome, message) = match dialer.within(self.timeout, self.connect(call.machine)).await.flatten() {
+            Some(connection) => {
+                let time_left = deadline.saturating_sub(dialer.now());
+                let asked = dialer.within(time_left, dialer.ask(connection, call.request)).await;
+                asked.unwrap_or((Outcome::Unknown, Some(TIMEOUT.into())))
+            }
+            None => (Outcome::Failed(Status::Stopped), Some(silence())),
+        };
         if let Some(op) = op {
             dialer.record(HistoryEvent::Return { op, outcome: outcome.clone() });
         }

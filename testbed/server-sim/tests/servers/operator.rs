@@ -147,8 +147,12 @@ fn two_clusters_may_take_writes_for_ten_seconds_after_a_member_has_returned() {
 }
 
 fn run_steps(steps: &str) -> RunReport {
-    let scenario = Scenario::parse("", &format!("name = 'a'\nnodes = 3\nsteps = [{steps}]\nserver.tls_permille = 0"));
-    detcd_server_sim::run(&scenario.expect("it is valid"), 0, &RunOptions::default(), None)
+    run_steps_with(steps, "", 0)
+}
+
+fn run_steps_with(steps: &str, rest: &str, seed: u64) -> RunReport {
+    let text = format!("name = 'a'\nnodes = 3\nsteps = [{steps}]\nserver.tls_permille = 0\n{rest}");
+    detcd_server_sim::run(&Scenario::parse("", &text).expect("it is valid"), seed, &RunOptions::default(), None)
 }
 
 #[test]
@@ -171,4 +175,15 @@ fn an_operators_steps_have_results_and_can_fail_the_run() {
     assert_eq!([results[1], results[6]], ["there is no image", "after 1s, m1 takes no write"]);
     let Verdict::Broken(violation) = report.verdict else { panic!("the images have the later write") };
     assert!(violation.checker == "steps" && violation.detail.contains("got \"count 1, a=1\""), "{violation:?}");
+}
+
+#[test]
+fn a_lease_is_lost_if_the_keepalives_of_its_step_get_no_connection() {
+    for fault in ["kill", "crash"] {
+        let report = run_steps(&format!(
+            "{{ do = 'lease grant 3', name = 'l' }}, {{ do = 'lease keep-alive l', via = 'm1' }}, \
+             '{fault} m1 for 7s', 'sleep 14s'"
+        ));
+        assert_eq!((report.verdict, report.impact.leases_lost), (Verdict::Ok, 1), "{fault}");
+    }
 }
