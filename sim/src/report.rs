@@ -215,8 +215,8 @@ impl RunReport {
         let needs_recovery = if scenario.faults.is_some() { scenario.expect.bounds_calls() } else { measures };
         let ends_early =
             needs_recovery && self.impact.ends_before_recovery || self.impact.has_unrecovered_bound(&scenario.expect);
-        // An operator's writer outlasts the steps, which may leave no cluster to recover.
-        if ends_early && !scenario.has_operator_steps() {
+        // An operator's steps may leave no cluster to recover.
+        if ends_early && (has_bounds || !scenario.has_operator_steps()) {
             let remedy = if scenario.steps.is_empty() { "let the load outlast it" } else { "end with a `sleep`" };
             let text = format!("the load ends before it has seen the cluster recover from a fault; {remedy}");
             let template = scenario.faults.as_ref().map_or(0, Vec::len) + scenario.steps.len();

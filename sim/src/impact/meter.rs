@@ -257,7 +257,9 @@ impl Meter {
         let is_timed = |spec: &&FaultSpec| plan.has_exact_faults && spec.per_minute.is_none() && spec.when.is_none();
         let repeats = |spec: &FaultSpec| spec.at_ms.as_ref().is_some_and(|times| times.len() > 1);
         self.timed_kinds = plan.templates.iter().filter(is_timed).map(|spec| (spec.kind, repeats(spec))).collect();
-        self.healed_at = (!plan.ops.is_empty()).then_some(plan.heal_at);
+        // Nothing heals what an operator's steps have done.
+        let has_operator_steps = plan.script.has_operator && !plan.script.steps.is_empty();
+        self.healed_at = (!plan.ops.is_empty() && !has_operator_steps).then_some(plan.heal_at);
         for op in plan.ops.iter().take_while(|op| op.at <= now).filter(|op| is_assigned(op)) {
             let end = match op.kind {
                 _ if self.accounted.contains(&op.id) => continue,

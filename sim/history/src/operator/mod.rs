@@ -175,6 +175,15 @@ impl<H: Hosts> Operator<H> {
     /// # Errors
     /// Fails if a step fails, or if a member that must serve does not.
     pub async fn perform(&self, steps: Interpreter) -> Result<Summary, Violation> {
+        self.take_steps(steps).await?;
+        self.settle().await
+    }
+
+    /// Does the first half of [`Operator::perform`]: starts the members, and takes the steps.
+    ///
+    /// # Errors
+    /// Fails if a step fails, or if the first cluster does not serve.
+    pub async fn take_steps(&self, steps: Interpreter) -> Result<(), Violation> {
         if !steps.begins_empty() {
             for host in MachineId::first(self.count) {
                 self.take(Act::Start, host).await?;
@@ -183,11 +192,14 @@ impl<H: Hosts> Operator<H> {
                 self.expect(host).await?;
             }
         }
-        stage::interpret(self, steps).await?;
-        self.settle().await
+        stage::interpret(self, steps).await
     }
 
-    async fn settle(&self) -> Result<Summary, Violation> {
+    /// Does the second half of [`Operator::perform`].
+    ///
+    /// # Errors
+    /// Fails if a member that must serve does not.
+    pub async fn settle(&self) -> Result<Summary, Violation> {
         self.hosts.sleep(MEETING_TIME).await;
         let since = self.hosts.now();
         self.hosts.sleep(2 * WRITE_PAUSE).await;

@@ -1,5 +1,6 @@
 //! Takes an operator's steps on the simulated hosts. [`detcd_history::operator`] judges the data.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use detcd_core::NodeConfig;
@@ -26,6 +27,8 @@ use crate::launch::Exit;
 struct Simulated {
     operator: Rc<Operator>,
     calls: StepCalls<Members>,
+    /// Whether the last step has ended. Later writes are probes, whose failures are in no figure.
+    has_taken_steps: Cell<bool>,
 }
 
 fn fail(world: &World, Violation { kind, checker, finding, .. }: Violation) {
@@ -36,7 +39,7 @@ pub(super) async fn run(operator: &Rc<Operator>, steps: Interpreter) {
     let world = &operator.world;
     operator.found(Origin::Flags);
     let calls = StepCalls::new(Members(Rc::clone(&operator.clients)), world.plan.workload.timeout_ns);
-    let hosts = Simulated { operator: Rc::clone(operator), calls };
+    let hosts = Simulated { operator: Rc::clone(operator), calls, has_taken_steps: false.into() };
     let performer = Rc::new(operator::Operator::new(hosts, world.plan.founders));
     for host in MachineId::first(world.plan.founders) {
         let performer = Rc::clone(&performer);
@@ -50,7 +53,9 @@ pub(super) async fn run(operator: &Rc<Operator>, steps: Interpreter) {
 
 async fn perform(performer: &operator::Operator<Simulated>, steps: Interpreter) -> Result<(), Violation> {
     let operator = &performer.hosts.operator;
-    let summary = Box::pin(performer.perform(steps)).await?;
+    Box::pin(performer.take_steps(steps)).await?;
+    performer.hosts.has_taken_steps.set(true);
+    let summary = Box::pin(performer.settle()).await?;
     operator.world.mark(match summary.missing {
         Some(0) => "sequence: all writes are served",
         Some(_) => "sequence: a disk has writes that are not served",
@@ -64,7 +69,7 @@ async fn perform(performer: &operator::Operator<Simulated>, steps: Interpreter) 
 
 impl Simulated {
     fn has_steps_left(&self) -> bool {
-        self.calls.are_recorded.get()
+        !self.has_taken_steps.get()
     }
 
     fn unit(&self, flags: &HostFlags) -> Unit {
@@ -165,7 +170,7 @@ impl Hosts for Simulated {
     }
 
     async fn call(&self, machine: MachineId, request: Request) -> Reply {
-        Box::pin(self.calls.call(Call { step: 0, machine, request, is_probe: false })).await
+        Box::pin(self.calls.call(Call { step: 0, machine, request, is_probe: self.has_taken_steps.get() })).await
     }
 }
 

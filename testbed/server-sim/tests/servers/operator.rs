@@ -187,3 +187,10 @@ fn a_lease_is_lost_if_the_keepalives_of_its_step_get_no_connection() {
         assert_eq!((report.verdict, report.impact.leases_lost), (Verdict::Ok, 1), "{fault}");
     }
 }
+
+#[test]
+fn an_operators_outage_ends_with_the_steps_and_tests_no_bound_unless_the_cluster_recovers() {
+    let report = run_steps_with("'image m1', 'stop m1, m2', 'sleep 3s'", "expect.write_outage_max = '15s'", 0);
+    assert!((2_000..10_000).contains(&report.impact.write_outage_ms), "{}", report.impact);
+    assert!(report.why_inconclusive().is_some_and(|why| why.contains("recover")), "{:?}", report.tested);
+}
