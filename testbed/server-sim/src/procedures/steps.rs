@@ -9,8 +9,8 @@ use detcd_history::client::StepCalls;
 use detcd_history::operator::{self, Advisers, HostFlags, Hosts, Origin};
 use detcd_sim::check::Violation;
 use detcd_sim::disk::Disk;
-use detcd_sim::history::Nanos;
-use detcd_sim::impact::StepResult;
+use detcd_sim::history::{MS, Nanos};
+use detcd_sim::impact::{Due, StepResult};
 use detcd_sim::machine::MachineId;
 use detcd_sim::steps::{Act, Call, Interpreter, Operation, Reply};
 
@@ -23,6 +23,9 @@ use crate::host::executor::spawn;
 use crate::host::process::{Death, Process};
 use crate::host::world::{World, sleep};
 use crate::launch::Exit;
+
+/// How often a write is due while all hosts are stopped.
+const MISSED_WRITE_INTERVAL: Nanos = 100 * MS;
 
 struct Simulated {
     operator: Rc<Operator>,
@@ -45,10 +48,23 @@ pub(super) async fn run(operator: &Rc<Operator>, steps: Interpreter) {
         let performer = Rc::clone(&performer);
         spawn(async move { fail(&performer.hosts.operator.world, performer.write(host).await) });
     }
+    spawn(miss_writes(Rc::clone(&performer)));
     if let Err(violation) = Box::pin(perform(&performer, steps)).await {
         fail(world, violation);
     }
     performer.take_excuses().into_iter().for_each(|excuse| world.excuse(excuse));
+}
+
+/// The writer skips stopped hosts. While there is no other, its writes count as failed.
+async fn miss_writes(performer: Rc<operator::Operator<Simulated>>) {
+    let hosts = &performer.hosts;
+    while hosts.has_steps_left() {
+        if hosts.operator.started().is_empty() {
+            let due = Due { at: hosts.now(), planned: None };
+            hosts.operator.world.emit(Event::Unconnected(due, Request::Put(Default::default())));
+        }
+        sleep(MISSED_WRITE_INTERVAL).await;
+    }
 }
 
 async fn perform(performer: &operator::Operator<Simulated>, steps: Interpreter) -> Result<(), Violation> {

@@ -194,3 +194,9 @@ fn an_operators_outage_ends_with_the_steps_and_tests_no_bound_unless_the_cluster
     assert!((2_000..10_000).contains(&report.impact.write_outage_ms), "{}", report.impact);
     assert!(report.why_inconclusive().is_some_and(|why| why.contains("recover")), "{:?}", report.tested);
 }
+
+#[test]
+fn the_time_in_which_all_hosts_are_stopped_is_an_outage() {
+    let report = run_steps("'image m1', 'stop all', 'sleep 20s', 'start all', { until = 'all ready' }");
+    assert!((20_000..25_000).contains(&report.impact.write_outage_ms), "{}", report.impact);
+}
