@@ -80,7 +80,7 @@ impl Script {
     }
 
     /// Returns the ID of the fault that the step at `index` injects.
-    pub(crate) fn fault_id(index: usize) -> u64 {
+    pub fn fault_id(index: usize) -> u64 {
         FIRST_STEP_FAULT + index as u64
     }
 

@@ -138,7 +138,7 @@ impl<H: Advisers> Operator<H> {
         for host in others {
             self.take(Act::Add, host).await?;
             let settings = vec![Setting::List(members.clone()), Setting::Joins(true)];
-            self.operate(&Operation { settings, ..Operation::new(Act::Start, host) }).await.map(drop)?;
+            self.operate(&Operation { settings, ..Operation::new(Act::Start, host) }, None).await.map(drop)?;
             self.expect(host).await?;
             members.push(host);
         }

@@ -46,8 +46,8 @@ pub trait Hosts {
     fn now(&self) -> Nanos;
     /// Waits.
     async fn sleep(&self, time: Nanos);
-    /// Reports that an operation begins.
-    fn begin(&self, operation: &Operation);
+    /// Reports that an operation begins, with the index of its step if it has one.
+    fn begin(&self, operation: &Operation, step: Option<usize>);
     /// Reports a step that has ended.
     fn report(&self, result: StepResult);
     /// Gives the next process on `host` the knobs of `config`.
@@ -234,16 +234,16 @@ impl<H: Hosts> Operator<H> {
 
     /// Does an act whose effect a later one checks.
     async fn take(&self, act: Act, host: MachineId) -> Result<(), Violation> {
-        self.operate(&Operation::new(act, host)).await.map(drop)
+        self.operate(&Operation::new(act, host), None).await.map(drop)
     }
 
     /// Does an operation. The inner error says why that was not possible.
-    async fn operate(&self, operation: &Operation) -> Result<Result<(), String>, Violation> {
+    async fn operate(&self, operation: &Operation, step: Option<usize>) -> Result<Result<(), String>, Violation> {
         let Operation { act, host, source, ref settings, after } = *operation;
         if after > 0 {
             self.hosts.sleep(after).await;
         }
-        self.hosts.begin(operation);
+        self.hosts.begin(operation, step);
         self.ledger.borrow_mut().configure(host, settings);
         match act {
             Act::Start => self.restart(host, false).await,

@@ -132,6 +132,8 @@ impl<H: Hosts> HostStage for Performance<'_, H> {
 
     fn operate(&mut self, step: usize, operation: Operation) {
         let operator = self.operator;
-        self.pending.push(Box::pin(async move { Ok((step, Input::Operated(operator.operate(&operation).await?))) }));
+        self.pending.push(Box::pin(async move {
+            Ok((step, Input::Operated(operator.operate(&operation, Some(step)).await?)))
+        }));
     }
 }

@@ -168,7 +168,9 @@ impl Command {
     /// Returns whether it is no fault, but can begin an outage.
     pub fn is_disruptive(&self) -> bool {
         match self {
-            Command::Host(command) => ![Act::Image, Act::Backup].contains(&command.act),
+            Command::Host(command) => {
+                !matches!(command.act, Act::Image | Act::Backup | Act::Stop | Act::Kill | Act::Crash | Act::Wipe)
+            }
             Command::Rate(_) | Command::Start(..) => true,
             _ => Disruption::of(self).is_some(),
         }

@@ -161,7 +161,7 @@ impl Hosts for Processes {
         sleep(Duration::from_nanos(time)).await;
     }
 
-    fn begin(&self, operation: &Operation) {
+    fn begin(&self, operation: &Operation, _: Option<usize>) {
         use io::Write as _;
         for member in self.cluster.borrow().members() {
             let log = fs::File::options().create(true).append(true).open(member.log_path());

@@ -1,6 +1,6 @@
 //! Takes an operator's steps on the simulated hosts. [`detcd_history::operator`] judges the data.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use detcd_core::NodeConfig;
@@ -9,9 +9,13 @@ use detcd_history::client::StepCalls;
 use detcd_history::operator::{self, Advisers, HostFlags, Hosts, Origin};
 use detcd_sim::check::Violation;
 use detcd_sim::disk::Disk;
+use detcd_sim::faults::Episode;
 use detcd_sim::history::{MS, Nanos};
 use detcd_sim::impact::{Due, StepResult};
 use detcd_sim::machine::MachineId;
+use detcd_sim::plan::Script;
+use detcd_sim::scenario::FaultKind;
+use detcd_sim::sorted::SortedMap;
 use detcd_sim::steps::{Act, Call, Interpreter, Operation, Reply};
 
 use super::Operator;
@@ -32,6 +36,10 @@ struct Simulated {
     calls: StepCalls<Members>,
     /// Whether the last step has ended. Later writes are probes, whose failures are in no figure.
     has_taken_steps: Cell<bool>,
+    /// The index of the last step on each host, and its act.
+    acts: RefCell<SortedMap<MachineId, (usize, Act)>>,
+    /// The fault of each host that a step has stopped, after the index of that step.
+    faults: RefCell<SortedMap<MachineId, (usize, Episode)>>,
 }
 
 fn fail(world: &World, Violation { kind, checker, finding, .. }: Violation) {
@@ -42,7 +50,13 @@ pub(super) async fn run(operator: &Rc<Operator>, steps: Interpreter) {
     let world = &operator.world;
     operator.found(Origin::Flags);
     let calls = StepCalls::new(Members(Rc::clone(&operator.clients)), world.plan.workload.timeout_ns);
-    let hosts = Simulated { operator: Rc::clone(operator), calls, has_taken_steps: false.into() };
+    let hosts = Simulated {
+        operator: Rc::clone(operator),
+        calls,
+        has_taken_steps: false.into(),
+        acts: RefCell::default(),
+        faults: RefCell::default(),
+    };
     let performer = Rc::new(operator::Operator::new(hosts, world.plan.founders));
     for host in MachineId::first(world.plan.founders) {
         let performer = Rc::clone(&performer);
@@ -88,6 +102,35 @@ impl Simulated {
         !self.has_taken_steps.get()
     }
 
+    /// Reports that a step stops a member. That is a fault until its host is started again.
+    fn begin_fault(&self, host: MachineId, how: Act) {
+        let Some(&(step, act)) = self.acts.borrow().get(&host) else { return };
+        let kind = match how {
+            _ if act == Act::Wipe => FaultKind::Wipe,
+            Act::Stop => FaultKind::Restart,
+            Act::Kill => FaultKind::Kill,
+            _ => FaultKind::Crash,
+        };
+        let fault = Episode {
+            id: Script::fault_id(step),
+            kind,
+            after: None,
+            start: self.now(),
+            end: Episode::ENDLESS,
+            is_timed: true,
+            strength: 0,
+            flap_ns: 0,
+            draw: 0,
+        };
+        self.faults.borrow_mut().insert(host, (step, fault));
+        self.report_fault(host, (step, fault), true);
+    }
+
+    fn report_fault(&self, host: MachineId, (index, fault): (usize, Episode), is_active: bool) {
+        let machine = Some(host);
+        self.operator.world.emit(Event::Fault { index, fault, variant: None, machine, is_active, cut: Vec::new() });
+    }
+
     fn unit(&self, flags: &HostFlags) -> Unit {
         let HostFlags { joins, forces, replaces_itself, token, .. } = *flags;
         let plain = self.operator.unit(&flags.listed);
@@ -106,7 +149,8 @@ impl Hosts for Simulated {
         sleep(time).await;
     }
 
-    fn begin(&self, operation: &Operation) {
+    fn begin(&self, operation: &Operation, step: Option<usize>) {
+        self.acts.borrow_mut().extend(step.map(|step| (operation.host, (step, operation.act))));
         self.operator.note(format!("does `{operation}`"));
         if self.has_steps_left() {
             self.operator.world.mark(operation.act.mark());
@@ -123,6 +167,9 @@ impl Hosts for Simulated {
 
     fn start(&self, host: MachineId, flags: &HostFlags) {
         self.calls.disconnect(host);
+        if let Some(fault) = self.faults.borrow_mut().remove(&host) {
+            self.report_fault(host, fault, false);
+        }
         if self.has_steps_left() {
             self.operator.world.lock().machines[host].advice.clear();
         }
@@ -130,6 +177,9 @@ impl Hosts for Simulated {
     }
 
     async fn stop(&self, host: MachineId, how: Act) {
+        if self.has_steps_left() {
+            self.begin_fault(host, how);
+        }
         match how {
             Act::Stop => _ = self.operator.stop(host).await,
             Act::Kill => {

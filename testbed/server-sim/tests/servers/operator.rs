@@ -200,3 +200,12 @@ fn the_time_in_which_all_hosts_are_stopped_is_an_outage() {
     let report = run_steps("'image m1', 'stop all', 'sleep 20s', 'start all', { until = 'all ready' }");
     assert!((20_000..25_000).contains(&report.impact.write_outage_ms), "{}", report.impact);
 }
+
+#[test]
+fn an_operators_stops_are_faults_during_which_a_bound_needs_operations() {
+    let steps = "'image m1', 'stop m1', 'wipe m2', 'sleep 5s', 'start m1', { until = 'm1 ready' }, 'get a'";
+    let report = run_steps_with(steps, "expect.read_outage_max = '1s'", 0);
+    assert_eq!(Vec::from_iter(report.impact.faults.iter().map(|fault| &fault.label)), ["stop m1", "wipe m2"]);
+    assert_eq!(report.faults, [("restart", 1), ("wipe", 1)].into());
+    assert!(report.why_inconclusive().is_some_and(|why| why.contains("too few reads")), "{:?}", report.tested);
+}
