@@ -91,6 +91,8 @@ pub struct Operator<H: Hosts> {
     backup: Cell<Option<Origin>>,
     /// The member ID in the last response of each host, or 0.
     ids: RefCell<PerMachine<u64>>,
+    /// When the last attempt at a write began that has ended, for each host.
+    attempted_at: RefCell<PerMachine<Nanos>>,
     last_key: Cell<u64>,
 }
 
@@ -99,13 +101,18 @@ impl<H: Hosts> Operator<H> {
     pub fn new(hosts: H, count: usize) -> Operator<H> {
         let ledger = Ledger::new(count).into();
         let ids = PerMachine::new(count, |_| 0).into();
-        Operator { hosts, count, ledger, images: RefCell::default(), backup: None.into(), ids, last_key: 0.into() }
+        let attempted_at = PerMachine::new(count, |_| 0).into();
+        let images = RefCell::default();
+        Operator { hosts, count, ledger, images, backup: None.into(), ids, attempted_at, last_key: 0.into() }
     }
 
     /// Writes to a host whenever its service is started, until a response shows a violation.
     pub async fn write(&self, host: MachineId) -> Violation {
         loop {
-            match self.write_once(host).await {
+            let began_at = self.hosts.now();
+            let written = self.write_once(host).await;
+            self.attempted_at.borrow_mut()[host] = began_at;
+            match written {
                 Some(Err(violation)) => return violation,
                 Some(Ok(())) => self.hosts.sleep(WRITE_PAUSE).await,
                 None => self.hosts.sleep(RETRY_PAUSE).await,
@@ -204,7 +211,9 @@ impl<H: Hosts> Operator<H> {
         let since = self.hosts.now();
         self.hosts.sleep(2 * WRITE_PAUSE).await;
         let summary = || self.ledger.borrow().summary(since);
-        self.wait(SETTLE_MAX - MEETING_TIME, || summary().missing == Some(0)).await;
+        // Over long links, a write takes longer than those pauses.
+        let has_tried_all = || self.attempted_at.borrow().iter().all(|at| *at >= since);
+        self.wait(SETTLE_MAX - MEETING_TIME, || has_tried_all() && summary().missing == Some(0)).await;
         if summary().serving.is_empty() {
             for host in MachineId::first(self.count) {
                 let is_started = self.ledger.borrow().start_of(host).is_some();

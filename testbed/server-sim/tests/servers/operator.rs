@@ -209,3 +209,11 @@ fn an_operators_stops_are_faults_during_which_a_bound_needs_operations() {
     assert_eq!(report.faults, [("restart", 1), ("wipe", 1)].into());
     assert!(report.why_inconclusive().is_some_and(|why| why.contains("too few reads")), "{:?}", report.tested);
 }
+
+#[test]
+fn a_distant_member_is_not_taken_for_one_that_takes_no_write() {
+    for seed in 0..3 {
+        let report = run_steps_with("'backup', 'sleep 1s'", "links = [{ latency = '100ms' }]", seed);
+        assert_eq!(report.verdict, Verdict::Ok, "seed {seed}");
+    }
+}
