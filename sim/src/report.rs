@@ -195,9 +195,14 @@ impl RunReport {
     /// Says so if the scenario is about an operator, who has done nothing.
     fn idle_operator(&self, scenario: &Scenario) -> Option<String> {
         let operator = scenario.server.as_ref()?.operator.as_ref()?;
+        if scenario.has_operator_steps() {
+            let has_failed = |text| self.impact.steps.iter().any(|it| it.is_unexpected_error && it.step == text);
+            let acts = Vec::from_iter(scenario.commands().filter(|(_, command)| matches!(command, Command::Host(_))));
+            let is_idle = !acts.is_empty() && acts.iter().all(|(step, _)| has_failed(step.text()));
+            return is_idle.then(|| "each of the operator's steps has failed".into());
+        }
         let has_acted = operator.procedures.iter().any(|procedure| self.marks.contains_key(procedure.mark()));
-        let is_idle = !has_acted && !scenario.has_operator_steps();
-        is_idle.then(|| "the operator could perform none of the procedures; some need `members.joins`".into())
+        (!has_acted).then(|| "the operator could perform none of the procedures; some need `members.joins`".into())
     }
 
     fn add_deviations(&mut self, scenario: &Scenario, mut deviations: Vec<Deviation>) {

@@ -253,7 +253,7 @@ fn is_accident(status: ExitStatus, log: &str) -> bool {
 }
 
 /// Returns the message of a log that most likely says why its process has exited, and the lines around it.
-fn last_words(log: &str) -> (String, Vec<String>) {
+pub(crate) fn last_words(log: &str) -> (String, Vec<String>) {
     let shorten = |line: &str| line[..line.floor_char_boundary(400)].to_string();
     let lines = Vec::from_iter(log.lines().filter(|line| !line.trim().is_empty()));
     let is_cause = |line: &&str| {

@@ -62,6 +62,8 @@ pub trait Hosts {
     fn leader(&self) -> Option<MachineId>;
     /// Returns whether the member of a started service has exited since then.
     fn has_exited(&self, host: MachineId) -> bool;
+    /// Returns what that member has said about its last exit, if it has exited.
+    fn last_exit(&self, host: MachineId) -> Option<String>;
     /// Returns whether a disk has a WAL segment.
     fn has_wal(&self, host: MachineId) -> bool;
     /// Copies a disk.
@@ -305,8 +307,9 @@ impl<H: Hosts> Operator<H> {
         let serves = || self.ledger.borrow().serves(host, since);
         self.wait(WAIT_MAX, || self.hosts.has_exited(host) || serves()).await;
         let has_served = serves();
+        let exit = self.hosts.last_exit(host).map(|why| format!(", and exits: {why}")).unwrap_or_default();
         self.restart(host, false).await;
-        if has_served && self.wait_for(host, WAIT_MAX).await { Ok(()) } else { Err("it takes no write".into()) }
+        if has_served && self.wait_for(host, WAIT_MAX).await { Ok(()) } else { Err(format!("it takes no write{exit}")) }
     }
 
     fn image(&self, host: MachineId) -> (H::Image, Origin) {

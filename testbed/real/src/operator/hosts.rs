@@ -18,6 +18,7 @@ use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::steps::{Act, Operation, Reply, UNREACHABLE};
 use tokio::time::sleep;
 
+use crate::servers::last_words;
 use crate::support::{Setup, changed_flags};
 use crate::world::POLL;
 
@@ -225,6 +226,10 @@ impl Hosts for Processes {
 
     fn has_exited(&self, host: MachineId) -> bool {
         self.services.borrow()[host].exited_at.is_some()
+    }
+
+    fn last_exit(&self, host: MachineId) -> Option<String> {
+        self.has_exited(host).then(|| last_words(&self.cluster.borrow().members()[host.place()].log()).0)
     }
 
     fn has_wal(&self, host: MachineId) -> bool {

@@ -202,6 +202,10 @@ impl Hosts for Simulated {
         self.operator.service(host).count_exits("") > 0
     }
 
+    fn last_exit(&self, host: MachineId) -> Option<String> {
+        self.operator.service(host).own_exits().pop()
+    }
+
     fn has_wal(&self, host: MachineId) -> bool {
         self.operator.world.lock().machines[host].volume.drive.disk.files().any(|file| file.ends_with(".wal"))
     }

@@ -217,3 +217,10 @@ fn a_distant_member_is_not_taken_for_one_that_takes_no_write() {
         assert_eq!(report.verdict, Verdict::Ok, "seed {seed}");
     }
 }
+
+#[test]
+fn a_run_in_which_the_operator_could_do_nothing_is_inconclusive_and_says_why() {
+    let report = run_steps("'put a 1', 'force m1', 'sleep 2s'");
+    assert!(report.impact.steps[1].result.starts_with("it takes no write, and exits: "), "{:?}", report.impact.steps);
+    assert_eq!(report.why_inconclusive().as_deref(), Some("each of the operator's steps has failed"));
+}
