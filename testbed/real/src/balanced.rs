@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use detcd_core::api::Request;
+use detcd_core::api::{Request, Status};
 use detcd_history::client::Dialer;
 use detcd_history::recorder::Connection;
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
@@ -47,8 +47,15 @@ impl Dialer for Members {
         Some((users::connect(&ports, timeout, self.world.root()).await?, pid))
     }
 
+    async fn greet(&self, (mut connection, _): Self::Connection) -> bool {
+        let listed = connection.call(Request::MemberList(Default::default())).await;
+        listed.err().is_none_or(|message| Status::of_message(&message).is_some())
+    }
+
     fn is_closed(&self, machine: MachineId, (_, pid): &Self::Connection) -> bool {
-        self.pid(machine) != Some(*pid) && !self.world.relays.is_silent(machine)
+        // A member that shuts down may have sent GOAWAY.
+        let is_gone = self.pid(machine) != Some(*pid) || self.world.is_stopping(machine);
+        is_gone && !self.world.relays.is_silent(machine)
     }
 
     async fn send(&self, (mut connection, _): Self::Connection, request: Request) -> Outcome {

@@ -32,6 +32,10 @@ pub trait Dialer {
     /// Connects to a member.
     async fn dial(&self, machine: MachineId) -> Option<Self::Connection>;
 
+    /// Makes a round trip without an effect on a new connection, and returns whether the member has answered. gRPC's
+    /// balancers use a connection only once they have the server's SETTINGS, which hyper does not wait for.
+    async fn greet(&self, connection: Self::Connection) -> bool;
+
     /// Returns whether the member has closed a connection.
     fn is_closed(&self, machine: MachineId, connection: &Self::Connection) -> bool;
 
@@ -135,7 +139,9 @@ impl<D: Dialer> Pool<D> {
                 return Some((machine, connection.clone()));
             }
             attempts.awaited.set(Some((machine, Health::Down)));
-            if let Some(connection) = self.dialer.dial(machine).await {
+            if let Some(connection) = self.dialer.dial(machine).await
+                && self.dialer.greet(connection.clone()).await
+            {
                 self.connections.borrow_mut().insert(machine, connection.clone());
                 return Some((machine, connection));
             }

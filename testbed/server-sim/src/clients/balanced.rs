@@ -7,6 +7,7 @@ use detcd_history::client::{Dialer, Pool};
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::workload::PlannedOp;
+use tonic::body::Body;
 
 use super::{Clients, Connection, is_call, messages, planned};
 use crate::event::Event;
@@ -48,6 +49,11 @@ impl Dialer for Members {
 
     async fn dial(&self, machine: MachineId) -> Option<Connection> {
         Box::pin(self.0.connect(machine, 0)).await
+    }
+
+    async fn greet(&self, mut connection: Connection) -> bool {
+        let request = http::Request::get(format!("{}/version", self.0.origin(connection.machine))).body(Body::empty());
+        connection.http.send_request(request.expect("it is a URL")).await.is_ok()
     }
 
     fn is_closed(&self, _: MachineId, connection: &Connection) -> bool {

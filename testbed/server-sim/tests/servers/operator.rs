@@ -224,3 +224,12 @@ fn a_run_in_which_the_operator_could_do_nothing_is_inconclusive_and_says_why() {
     assert!(report.impact.steps[1].result.starts_with("it takes no write, and exits: "), "{:?}", report.impact.steps);
     assert_eq!(report.why_inconclusive().as_deref(), Some("each of the operator's steps has failed"));
 }
+
+/// docs/server/operating.md promises this.
+#[test]
+fn a_client_with_a_balancer_loses_no_write_to_the_restart_of_a_follower() {
+    for seed in 0..2 {
+        let report = run_steps_with("'restart follower', 'sleep 2s'", "workload.preset = 'kubernetes'", seed);
+        assert_eq!(report.impact.errors(), 0, "seed {seed}: {}", report.impact);
+    }
+}
