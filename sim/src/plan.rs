@@ -390,6 +390,10 @@ fn node_configs(
             let mut config = NodeConfig::with_etcd_defaults(cluster, NodeId(n), members.clone(), seed);
             config.client_urls = vec![format!("http://m{n}.sim:2379")];
             knobs.apply(prng, n, &mut config);
+            // As in the server, which has no flag for it.
+            if let (None, Some(budget_bytes)) = (knobs.value_file_bytes, config.value_budget_bytes) {
+                config.value_file_bytes = (budget_bytes / 16).clamp(1 << 20, config.value_file_bytes);
+            }
             if let Some((spec, healthy_after_ms)) = spec.zip(healthy_after) {
                 config.healthy_after = Duration::from_millis(healthy_after_ms);
                 let draw = prng.choose(Choice::Changes, [4, n]);

@@ -98,3 +98,14 @@ fn leases_are_checkpointed_in_half_of_the_swarms_runs_and_some_live_long_enough_
     }
     assert!((35..65).contains(&runs) && with_long_leases > runs / 2, "{runs} runs, {with_long_leases} with leases");
 }
+
+#[test]
+fn the_size_of_value_files_follows_the_budget_unless_it_is_set() {
+    let file_bytes = |knobs: &str| {
+        let plan = Plan::draw(&scenario(&format!("nodes = 1\nknobs = {{ {knobs} }}")), 0, &RunOptions::default());
+        plan.nodes[MachineId::at(0)].value_file_bytes
+    };
+    assert_eq!(file_bytes("value_budget_bytes = 1000"), 1 << 20);
+    assert_eq!(file_bytes("value_budget_bytes = 160_000_000"), 10_000_000);
+    assert_eq!(file_bytes("value_budget_bytes = 1000, value_file_bytes = 7"), 7);
+}
