@@ -165,3 +165,13 @@ fn a_fault_has_the_verb_of_its_step_and_is_named_once() {
     let incident = overview.incidents.iter().max_by_key(|it| it.suffered()).expect("there is one");
     assert_eq!(incident.after, ["crash m1 (leader)"]);
 }
+
+#[test]
+fn an_outage_is_no_baseline_even_if_it_takes_most_of_the_run() {
+    let text = "name = 'a'\nnodes = 3\nphases.warmup = 0\nworkload = { open_loop = true, ops_per_second = 10, \
+                timeout = '20s', mix = { put = 1, others = 0 } }\nsteps = ['sleep 1s', 'pause all for 8s', 'sleep 9s']";
+    let scenario = Scenario::parse("", text).expect("valid");
+    let report = detcd_sim::run(&scenario, 1, &RunOptions { has_overview: true, ..RunOptions::default() });
+    let incident = &report.impact.overview.expect("it was requested").incidents[0];
+    assert!(incident.suffered() * 10 >= incident.operations * 9, "{incident:?}");
+}

@@ -254,7 +254,7 @@ impl Collector {
             }
         }
         outages.sort_by_key(|outage| Reverse(outage.length()));
-        incident::set_limits(&mut self.operations, &overview);
+        incident::set_limits(&mut self.operations, &overview, &outages);
         for (mut incident, operations) in incident::find(&self.operations, &overview) {
             let (from, to) = incident.interval();
             (incident.after, incident.then) = overview.faults_around(from, to);

@@ -9,7 +9,7 @@ use crate::history::{MS, Nanos};
 
 /// An incident names at most this many outages. Each lasts a tenth of it, or this long.
 const OUTAGES_MAX: usize = 2;
-const LONG_OUTAGE: Nanos = 500 * MS;
+pub(super) const LONG_OUTAGE: Nanos = 500 * MS;
 /// The operations that an outage has held are served within this time after it.
 const BACKLOG: Nanos = 100 * MS;
 

@@ -4,7 +4,8 @@
 use serde::Serialize;
 
 use super::cluster::Obstacle;
-use super::{Bar, Overview};
+use super::explanation::LONG_OUTAGE;
+use super::{Bar, Outage, Overview};
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::sorted::SortedMap;
@@ -126,21 +127,28 @@ impl Operation {
 }
 
 /// Sets the limit of each operation, by the others of its kind and region. `operations` are ordered by `due`.
-pub(super) fn set_limits(operations: &mut [Operation], overview: &Overview) {
+pub(super) fn set_limits(operations: &mut [Operation], overview: &Overview, outages: &[Outage]) {
     let mut disturbances = Vec::from_iter(overview.disturbances().map(|bar| (bar.from, bar.to + AFTERMATH)));
     disturbances.sort_unstable();
     let mut disturbances = disturbances.into_iter().peekable();
-    let mut latencies = SortedMap::<_, (Vec<Nanos>, Vec<Nanos>)>::new();
+    let long_outages = Vec::from_iter(outages.iter().filter(|outage| outage.length() >= LONG_OUTAGE));
+    let mut latencies = SortedMap::<_, [Vec<Nanos>; 3]>::new();
     for operation in operations.iter().filter(|operation| !operation.is_error) {
         while disturbances.next_if(|(_, to)| *to < operation.due).is_some() {}
-        let (calm, all) = latencies.entry((operation.kind, operation.region)).or_default();
+        let [calm, outside_outages, all] = latencies.entry((operation.kind, operation.region)).or_default();
         all.push(operation.latency());
+        if long_outages.iter().all(|outage| outage.overlap(operation.due, operation.end) == 0) {
+            outside_outages.push(operation.latency());
+        }
         if disturbances.peek().is_none_or(|(from, _)| operation.end < *from) {
             calm.push(operation.latency());
         }
     }
-    let limit = |(mut calm, mut all): (Vec<Nanos>, Vec<Nanos>)| {
+    let limit = |[mut calm, outside_outages, mut all]: [Vec<Nanos>; 3]| {
         if calm.len() < CALM_MIN {
+            if outside_outages.len() >= EVIDENCE_MIN {
+                all = outside_outages;
+            }
             all.sort_unstable();
             all.truncate(all.len().div_ceil(2));
             if calm.len() < EVIDENCE_MIN || all.last() <= calm.iter().max() {
