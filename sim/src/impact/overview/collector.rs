@@ -6,7 +6,7 @@ use detcd_core::api::{Code, Status};
 
 use super::cluster::{ActiveFault, Cause, Cluster};
 use super::explanation::Context;
-use super::incident::{self, Attempt, Kind, Operation};
+use super::incident::{self, Attempt, Found, Kind, Operation};
 use super::outage::{self, Outage};
 use super::{Bar, Bucket, Overview, Sample, Series};
 use crate::describe;
@@ -255,10 +255,16 @@ impl Collector {
         }
         outages.sort_by_key(|outage| Reverse(outage.length()));
         incident::set_limits(&mut self.operations, &overview, &outages);
-        for (mut incident, operations) in incident::find(&self.operations, &overview) {
+        let reach = |(incident, indexes): &Found| {
+            let mut explained = incident.clone();
+            context.explain(&mut explained, &self.operations[indexes.clone()], &mut outages.clone());
+            explained.interval()
+        };
+        let found = incident::join(incident::find(&self.operations, &overview), &self.operations, reach);
+        for (mut incident, indexes) in found {
             let (from, to) = incident.interval();
             (incident.after, incident.then) = overview.faults_around(from, to);
-            context.explain(&mut incident, operations, &mut outages);
+            context.explain(&mut incident, &self.operations[indexes], &mut outages);
             incident.recount(&self.operations);
             overview.incidents.push(incident);
         }

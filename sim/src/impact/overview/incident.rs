@@ -1,6 +1,8 @@
 //! Finds the incidents of a run: the intervals in which operations had errors, or were far slower than in its calm
 //! part. A gap between two successes is none, as long as each operation is served in its usual time.
 
+use std::ops::Range;
+
 use serde::Serialize;
 
 use super::cluster::Obstacle;
@@ -172,8 +174,11 @@ pub(super) fn set_limits(operations: &mut [Operation], overview: &Overview, outa
     }
 }
 
-/// Returns each incident with its operations, in order. Its causes are still to be filled in.
-pub(super) fn find<'a>(operations: &'a [Operation], overview: &Overview) -> Vec<(Incident, &'a [Operation])> {
+/// An incident whose causes are still to be filled in, and the indexes of its operations.
+pub(super) type Found = (Incident, Range<usize>);
+
+/// Returns the incidents in order.
+pub(super) fn find(operations: &[Operation], overview: &Overview) -> Vec<Found> {
     let suffering = Vec::from_iter((0..operations.len()).filter(|index| operations[*index].has_suffered()));
     // The trouble of an operation lasts until it ends, or until a later one is served as usual.
     let end_of = |index: usize| {
@@ -191,10 +196,33 @@ pub(super) fn find<'a>(operations: &'a [Operation], overview: &Overview) -> Vec<
         let mut incident = count(own, start_of(&own[0], &disturbances), end_of(last));
         if is_significant(&incident, own) {
             incident.cover(Nanos::MAX, recovered_at(&operations[last..]));
-            incidents.push((incident, own));
+            incidents.push((incident, indexes[0]..last + 1));
         }
     }
     incidents
+}
+
+/// Joins the incidents that are parts of one outage. `reach` returns the interval of one with its outages.
+pub(super) fn join(
+    found: Vec<Found>,
+    operations: &[Operation],
+    reach: impl Fn(&Found) -> (Nanos, Nanos),
+) -> Vec<Found> {
+    let mostly_overlap = |(from, to): (Nanos, Nanos), (start, end): (Nanos, Nanos)| {
+        2 * to.min(end).saturating_sub(from.max(start)) > (to - from).min(end - start)
+    };
+    let mut joined: Vec<(Found, (Nanos, Nanos))> = Vec::new();
+    for mut later in found {
+        let mut interval = reach(&later);
+        while let Some(((earlier, indexes), _)) = joined.pop_if(|(_, other)| mostly_overlap(*other, interval)) {
+            let (from, to) = earlier.interval();
+            let indexes = indexes.start..later.1.end;
+            later = (count(&operations[indexes.clone()], from, to.max(later.0.interval().1)), indexes);
+            interval = reach(&later);
+        }
+        joined.push((later, interval));
+    }
+    joined.into_iter().map(|(found, _)| found).collect()
 }
 
 /// Returns when the first of `operations` ended, or an equal one was served as usual. Those of other clients may have

@@ -233,3 +233,13 @@ fn a_client_with_a_balancer_loses_no_write_to_the_restart_of_a_follower() {
         assert_eq!(report.impact.errors(), 0, "seed {seed}: {}", report.impact);
     }
 }
+
+#[test]
+fn one_outage_is_one_incident_although_a_fault_begins_in_it() {
+    let text = "name = 'a'\nnodes = 3\nknobs.quota = '100KB'\nserver.tls_permille = 0\nsteps = ['image m1', \
+                { do = 'fill 30 keys of 10KB', expect = 'error' }, 'sleep 2s', 'restart m1', 'sleep 3s']";
+    let options = RunOptions { has_overview: true, ..RunOptions::default() };
+    let report = detcd_server_sim::run(&Scenario::parse("", text).expect("it is valid"), 1, &options, None);
+    let incidents = report.impact.overview.expect("it was requested").incidents;
+    assert_eq!(incidents.len(), 1, "{incidents:?}");
+}
