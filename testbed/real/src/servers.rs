@@ -21,6 +21,19 @@ use crate::support::Setup;
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many lines of its log are shown if a member exits by itself.
 const LAST_LINES: usize = 12;
+/// What Go and Rust print about a bug. Go does not call all of its runtime's errors so.
+const ACCIDENTS: [&str; 10] = [
+    "panic: runtime error",
+    "panic: close of ",
+    "panic: send on closed channel",
+    "panic: assignment to entry in nil map",
+    "panic: interface conversion",
+    "panic: sync: ",
+    "fatal error: ",
+    "SIGSEGV: ",
+    "SIGABRT: ",
+    "panicked at",
+];
 
 /// The processes of a run. Dropping this kills them and deletes their data.
 pub struct Servers {
@@ -186,8 +199,8 @@ impl Servers {
             let is_deliberate = !is_accident(status, &log);
             member.has_halted = disk.is_some_and(Disk::reap) && is_deliberate;
             return Ok(Some(match member.stopping_since {
-                Some(_) if is_deliberate => Change::Stopped,
-                None if member.has_halted => Change::Stopped,
+                _ if member.has_halted => Change::Stopped,
+                Some(_) if is_deliberate && !has_panicked(&log) => Change::Stopped,
                 None if status.success() && self.leaving.contains(&machine) => Change::Stopped,
                 None if status.success() && self.may_leave.contains(&machine) => {
                     self.leaving.insert(machine);
@@ -247,9 +260,12 @@ impl Drop for Servers {
 /// sends, a runtime error of Go, or a panic of Rust.
 fn is_accident(status: ExitStatus, log: &str) -> bool {
     status.signal().is_some_and(|signal| ![Signal::KILL, Signal::TERM].map(Signal::as_raw).contains(&signal))
-        || ["panic: runtime error", "fatal error: ", "SIGSEGV: ", "SIGABRT: ", "panicked at"]
-            .iter()
-            .any(|words| log.contains(words))
+        || ACCIDENTS.iter().any(|words| log.contains(words))
+}
+
+/// Returns whether a Go program has panicked. etcd does that on purpose over its data, but not to shut down.
+pub(crate) fn has_panicked(log: &str) -> bool {
+    log.lines().any(|line| line.starts_with("panic: "))
 }
 
 /// Returns the message of a log that most likely says why its process has exited, and the lines around it.
@@ -278,6 +294,11 @@ mod tests {
         let exited = ExitStatus::from_raw(2 << 8);
         assert!(!is_accident(exited, "panic: failed to commit") && !is_accident(ExitStatus::from_raw(9), ""));
         assert!(is_accident(exited, "panic: runtime error: nil pointer") && is_accident(ExitStatus::from_raw(11), ""));
+    }
+
+    #[test]
+    fn a_closed_channel_is_an_accident_although_go_does_not_call_it_a_runtime_error() {
+        assert!(is_accident(ExitStatus::from_raw(2 << 8), "panic: close of closed channel"));
     }
 
     #[test]

@@ -109,3 +109,16 @@ fn clients_log_in_defragment_and_request_progress_on_any_server() {
         assert!(lines.iter().any(|line| is_progress(&line["response"])));
     }
 }
+
+#[test]
+fn a_panic_during_a_shutdown_is_a_crash() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
+    let directory = tempdir().expect("a directory");
+    // The panic is only in the log, which the member keeps until it is stopped.
+    let server = wrapped(directory.path(), "[ -n \"$4\" ] && echo 'panic: oh'");
+    let scenario = "nodes = 1\nphases.warmup = 0\nsteps = ['restart m1', { until = 'get a' }]";
+    let run = result(&mut real(directory.path(), &server, scenario), 3);
+    assert!(run["detail"].as_str().is_some_and(|it| it.ends_with("panic: oh")), "{run}");
+}
