@@ -258,7 +258,7 @@ impl Drop for Servers {
 
 /// Returns whether an exit is a bug, even during a shutdown or after a failure of the disk: a signal that no fault
 /// sends, a runtime error of Go, or a panic of Rust.
-fn is_accident(status: ExitStatus, log: &str) -> bool {
+pub(crate) fn is_accident(status: ExitStatus, log: &str) -> bool {
     status.signal().is_some_and(|signal| ![Signal::KILL, Signal::TERM].map(Signal::as_raw).contains(&signal))
         || ACCIDENTS.iter().any(|words| log.contains(words))
 }

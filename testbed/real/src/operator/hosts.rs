@@ -12,13 +12,14 @@ use detcd_core::api::{Request, Response};
 use detcd_harness::cluster::{Cluster, ClusterOptions};
 use detcd_history::operator::{HostFlags, Hosts};
 use detcd_history::recorder::Endpoints;
+use detcd_sim::check::{Finding, Violation, ViolationKind};
 use detcd_sim::history::Nanos;
 use detcd_sim::impact::StepResult;
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::steps::{Act, Operation, Reply, UNREACHABLE};
 use tokio::time::sleep;
 
-use crate::servers::last_words;
+use crate::servers::{has_panicked, is_accident, last_words};
 use crate::support::{Setup, changed_flags};
 use crate::world::POLL;
 
@@ -30,6 +31,8 @@ const BACKUP: &str = "backup.db";
 #[derive(Default)]
 struct Service {
     is_started: bool,
+    /// Whether its member has answered since then.
+    has_served: bool,
     exited_at: Option<Instant>,
     /// The term in which its member leads.
     leads_in: Option<u64>,
@@ -45,6 +48,8 @@ pub(super) struct Processes {
     planned: PerMachine<NodeConfig>,
     has_quota: bool,
     pub results: RefCell<Vec<StepResult>>,
+    /// The first exit of a member that is a bug.
+    pub crash: RefCell<Option<Violation>>,
     cluster: RefCell<Cluster>,
     services: RefCell<PerMachine<Service>>,
     began: Instant,
@@ -74,6 +79,7 @@ impl Processes {
             planned: plan.nodes.clone(),
             has_quota: plan.has_quota(),
             results: RefCell::default(),
+            crash: RefCell::default(),
             began: Instant::now(),
             error: RefCell::default(),
         })
@@ -87,6 +93,7 @@ impl Processes {
     pub async fn poll_status(&self, host: MachineId) {
         loop {
             let status = self.call(host, Request::Status(Default::default())).await;
+            self.services.borrow_mut()[host].has_served |= status.is_ok();
             self.services.borrow_mut()[host].leads_in = match status {
                 Ok(Response::Status(it)) if it.header.is_some_and(|own| own.member_id == it.leader) => {
                     Some(it.raft_term)
@@ -197,9 +204,10 @@ impl Hosts for Processes {
     }
 
     async fn stop(&self, host: MachineId, how: Act) {
+        let is_running = self.is_running(host);
         self.services.borrow_mut()[host].is_started = false;
         let began = Instant::now();
-        if how == Act::Stop && self.is_running(host) {
+        if how == Act::Stop && is_running {
             self.cluster.borrow().request_stop(host.place());
             while self.is_running(host) && began.elapsed() < STOP_TIMEOUT {
                 sleep(POLL).await;
@@ -212,8 +220,18 @@ impl Hosts for Processes {
     fn is_running(&self, host: MachineId) -> bool {
         let mut cluster = self.cluster.borrow_mut();
         let has_process = |cluster: &Cluster| cluster.members()[host.place()].pid().is_some();
-        if has_process(&cluster) && self.checked(cluster.poll_exit(host.place())).flatten().is_some() {
-            self.services.borrow_mut()[host].exited_at = Some(Instant::now());
+        if has_process(&cluster)
+            && let Some(status) = self.checked(cluster.poll_exit(host.place())).flatten()
+        {
+            let service = &mut self.services.borrow_mut()[host];
+            let log = cluster.members()[host.place()].log();
+            // A member that exits over its data again and again may be about to do so when it is stopped.
+            let is_shutting_down = !service.is_started && service.has_served && service.exited_at.is_none();
+            service.exited_at = Some(Instant::now());
+            if is_accident(status, &log) || is_shutting_down && has_panicked(&log) {
+                let finding = Finding::from(format!("{host} exited ({status}): {}", last_words(&log).0));
+                self.crash.borrow_mut().get_or_insert(finding.violation(ViolationKind::Crash, "no-halt", self.now()));
+            }
         }
         has_process(&cluster)
     }

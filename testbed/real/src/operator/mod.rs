@@ -64,7 +64,7 @@ async fn run(hosts: Processes, count: usize, server: String, steps: Interpreter)
         is_detcd: operator.hosts.is_detcd,
         summary: result.clone().unwrap_or_default(),
         results: operator.hosts.results.take(),
-        violation: found.take().or(result.err()),
+        violation: operator.hosts.crash.take().or(found.take()).or(result.err()),
         logs: operator.hosts.logs(),
     })
 }

@@ -230,3 +230,15 @@ fn a_server_that_does_not_start_is_a_usage_error() {
     assert_eq!((output.status.code(), error.lines().count()), (Some(64), 1), "{error}");
     assert!(error.contains("--server ./absent: ") && error.contains("No such file"), "{error}");
 }
+
+#[test]
+fn a_crash_fails_an_operators_run() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
+    let directory = tempdir().expect("a directory");
+    let server = wrapped(directory.path(), "[ $1 = --name=m1 ] && mkdir once 2>&- && echo 'panicked at a' && exit 101");
+    let scenario = "nodes = 1\nsteps = ['image m1', { do = 'get a', expect = 'error' }]";
+    let run = result(&mut real(directory.path(), &server, scenario), 3);
+    assert!(run["servers"][0]["detail"].as_str().is_some_and(|it| it.ends_with("panicked at a")), "{run}");
+}
