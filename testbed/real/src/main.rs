@@ -255,20 +255,20 @@ fn run_operator(
         return Err(UsageError("an operator's steps take neither --jobs nor --known".into()));
     }
     let began = Instant::now();
-    let mut worst = Verdict::Ok;
+    let mut worst = (Verdict::Ok, 0);
     for seed in seeds {
         let setups =
             Vec::from_iter(args.server.iter().map(|server| support::setup(scenario, seed, server, &args.flags)));
         let Some(compared) = runner.until_interrupted(Comparison::of(&setups)) else {
-            return Ok(if worst == Verdict::Ok { EXIT_INTERRUPTED } else { worst.exit_status() });
+            return Ok(worst.max((Verdict::Ok, EXIT_INTERRUPTED)).1);
         };
         let compared = compared.map_err(UsageError)?;
-        worst = worst.max(compared.verdict());
+        worst = worst.max((compared.verdict(), compared.exit_status()));
         let mut text = format!("{} (seed {seed}): {compared}", scenario.name);
         let mut json = compared.json();
         json["scenario"] = scenario.name.as_str().into();
         json["seed"] = seed.into();
-        if args.keep || compared.verdict() != Verdict::Ok {
+        if args.keep || compared.exit_status() != 0 {
             let directory = create_directory(&args.out, &format!("{}-{seed}", scenario.name))?;
             compared.save_logs(&directory).map_err(|error| UsageError(format!("{}: {error}", directory.display())))?;
             text += &format!("\n  logs: {}", directory.display());
@@ -279,7 +279,7 @@ fn run_operator(
             break;
         }
     }
-    Ok(worst.exit_status())
+    Ok(worst.1)
 }
 
 /// Creates a new directory for a run. An earlier run of the same seed cannot be repeated, so it is never overwritten.

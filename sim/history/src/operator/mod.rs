@@ -108,6 +108,11 @@ impl<H: Hosts> Operator<H> {
         Operator { hosts, count, ledger, images, backup: None.into(), ids, attempted_at, last_key: 0.into() }
     }
 
+    /// Returns whether any host has ever taken a write.
+    pub fn has_written(&self) -> bool {
+        self.ids.borrow().iter().any(|id| *id != 0)
+    }
+
     /// Writes to a host whenever its service is started, until a response shows a violation.
     pub async fn write(&self, host: MachineId) -> Violation {
         loop {

@@ -5,16 +5,18 @@
 mod hosts;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 use std::rc::Rc;
 
 use detcd_history::Verdict;
+use detcd_history::check::EXIT_NOT_JUDGED;
 use detcd_history::operator::{Operator, Summary};
 use detcd_sim::check::Violation;
 use detcd_sim::impact::StepResult;
 use detcd_sim::machine::MachineId;
-use detcd_sim::scenario::Step;
+use detcd_sim::scenario::{Expect, Step};
 use detcd_sim::steps::Interpreter;
 use serde_json::{Value, json};
 use tokio::task::spawn_local;
@@ -26,6 +28,7 @@ use crate::support::Setup;
 struct End {
     server: String,
     is_detcd: bool,
+    has_written: bool,
     summary: Summary,
     results: Vec<StepResult>,
     violation: Option<Violation>,
@@ -62,6 +65,7 @@ async fn run(hosts: Processes, count: usize, server: String, steps: Interpreter)
     Ok(End {
         server,
         is_detcd: operator.hosts.is_detcd,
+        has_written: operator.has_written(),
         summary: result.clone().unwrap_or_default(),
         results: operator.hosts.results.take(),
         violation: operator.hosts.crash.take().or(found.take()).or(result.err()),
@@ -73,6 +77,20 @@ async fn run(hosts: Processes, count: usize, server: String, steps: Interpreter)
 pub struct Comparison {
     steps: Vec<Step>,
     ends: Vec<End>,
+    /// The sections, fields and flags of the scenario that have no effect on some server.
+    left_out: BTreeSet<String>,
+    has_bounds: bool,
+}
+
+/// An operator's hosts have no relays and no model disks, and nothing is measured.
+fn left_out(Setup { scenario, left_out, .. }: &Setup) -> impl Iterator<Item = String> {
+    let sections = [
+        ("[expect]", scenario.expect != Expect::default()),
+        ("[network]", scenario.network.is_some()),
+        ("[[links]]", !scenario.links.is_empty()),
+        ("[disk]", scenario.disk.is_some()),
+    ];
+    sections.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name.into()).chain(left_out.iter().cloned())
 }
 
 impl Comparison {
@@ -93,7 +111,12 @@ impl Comparison {
         for run in runs {
             ends.push(run.await.map_err(|error| error.to_string())??);
         }
-        Ok(Comparison { steps: setups[0].plan.script.steps.clone(), ends })
+        Ok(Comparison {
+            steps: setups[0].plan.script.steps.clone(),
+            ends,
+            left_out: setups.iter().flat_map(left_out).collect(),
+            has_bounds: setups[0].scenario.expect.upper_bounds() != Expect::default(),
+        })
     }
 
     fn is_worse(&self) -> bool {
@@ -112,6 +135,21 @@ impl Comparison {
     pub fn verdict(&self) -> Verdict {
         let by_comparison = if self.is_worse() { Verdict::Liveness } else { Verdict::Ok };
         self.violation().map_or(by_comparison, |violation| Verdict::of(violation.kind))
+    }
+
+    /// Returns why a run without a violation has tested too little, if it has.
+    fn why_inconclusive(&self) -> Option<String> {
+        let has_detcd = self.ends.iter().any(|end| end.is_detcd);
+        match self.ends.iter().find(|end| has_detcd && !end.is_detcd && !end.has_written) {
+            _ if self.verdict() != Verdict::Ok => None,
+            Some(End { server, .. }) => Some(format!("{server} has never taken a write, so nothing was compared")),
+            None => self.has_bounds.then(|| "the bounds are untested, because [expect] was left out".into()),
+        }
+    }
+
+    /// Returns the exit status of this run alone.
+    pub fn exit_status(&self) -> u8 {
+        if self.why_inconclusive().is_some() { EXIT_NOT_JUDGED } else { self.verdict().exit_status() }
     }
 
     /// Writes the members' logs, in which the steps are marked.
@@ -134,13 +172,21 @@ impl Comparison {
         };
         let servers = Value::from_iter(self.ends.iter().map(server));
         let sequence = Vec::from_iter(self.steps.iter().map(Step::text));
-        json!({"verdict": self.verdict().word(), "sequence": sequence, "servers": servers})
+        let inconclusive = self.why_inconclusive();
+        let verdict = if inconclusive.is_some() { "not-judged" } else { self.verdict().word() };
+        json!({
+            "verdict": verdict, "inconclusive": inconclusive, "left_out": self.left_out,
+            "sequence": sequence, "servers": servers,
+        })
     }
 }
 
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.verdict().word(), if self.is_worse() { "; etcd does better" } else { "" })?;
+        match self.why_inconclusive() {
+            Some(why) => write!(f, "inconclusive: {why}")?,
+            None => write!(f, "{}{}", self.verdict().word(), if self.is_worse() { "; etcd does better" } else { "" })?,
+        }
         for End { server, summary: Summary { serving, missing }, results, violation, .. } in &self.ends {
             match missing {
                 None if results.iter().any(|result| result.has_failed) => write!(f, "\n  {server}: a step has failed")?,
@@ -152,6 +198,10 @@ impl fmt::Display for Comparison {
             for StepResult { line, step, result, .. } in results.iter().filter(|it| it.is_unexpected_error) {
                 write!(f, "\n    line {line}: `{step}` has no `expect`, and got \"{result}\"")?;
             }
+        }
+        if !self.left_out.is_empty() {
+            let names = Vec::from_iter(self.left_out.iter().cloned()).join(", ");
+            write!(f, "\n  not tested, because this level or server leaves them out: {names}")?;
         }
         // Drawn steps have no lines.
         if self.verdict() != Verdict::Ok && self.steps[0].line.is_none() {

@@ -242,3 +242,20 @@ fn a_crash_fails_an_operators_run() {
     let run = result(&mut real(directory.path(), &server, scenario), 3);
     assert!(run["servers"][0]["detail"].as_str().is_some_and(|it| it.ends_with("panicked at a")), "{run}");
 }
+
+#[test]
+fn an_operators_run_names_what_it_leaves_out_and_is_inconclusive_with_a_bound_or_without_its_judge() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
+    let scenario = "nodes = 1\nsteps = ['image m1']";
+    let directories = [(); 2].map(|()| tempdir().expect("a directory"));
+    let bounded = format!("{scenario}\nexpect.ops_max = 0\ndisk = {{}}\nreal.flags = ['--no-such-flag=1']");
+    let first = real(directories[0].path(), &launch::detcd(), &bounded).spawn().expect("it starts");
+    let run = result(real(directories[1].path(), &launch::detcd(), scenario).arg("--server=false"), 4);
+    assert!(run["inconclusive"].as_str().is_some_and(|it| it.starts_with("false has never taken a write")), "{run}");
+    let output = first.wait_with_output().expect("it exits");
+    let run: Value = serde_json::from_slice(&output.stdout).expect("one line of JSON");
+    assert_eq!(output.status.code(), Some(4), "{run}");
+    assert_eq!(run["left_out"], json!(["--no-such-flag", "[disk]", "[expect]"]));
+}
