@@ -57,8 +57,8 @@ fn symptom(detail: &str) -> String {
 }
 
 /// Returns the violations of the history at `path` and the runner's own, one for each signature. Those that are not
-/// known come first. What follows from members that differ, or from a wrong write, is left out, and the flag says
-/// whether that has happened.
+/// known come first. What follows from members that differ, or from a wrong write, is left out. The flag says
+/// whether a violation has left part of the run unchecked.
 pub(crate) fn distinct(
     path: &Path,
     history: &History,
@@ -72,6 +72,10 @@ pub(crate) fn distinct(
         all.extend(history.ending.clone().map(|ending| Found::new(ending, history.checked.finding.clone(), known)));
     }
     let mut is_cut_short = surveyed.is_cut_short;
+    // Without a survey, only the first violation is found.
+    let is_partial = history.ending.is_some() && !is_surveyed;
+    // Bounds and the watchers' debts are judged last. Any other violation of the runner's ends the run.
+    let has_ended_run = of_runner.as_ref().is_some_and(|it| !["expect", watches::NAME].contains(&it.checker));
     match of_runner {
         Some(violation) if violation.checker == replicas_agree::NAME => {
             is_cut_short = true;
@@ -84,7 +88,7 @@ pub(crate) fn distinct(
     let mut seen = BTreeSet::new();
     all.retain(|found| seen.insert((found.signature.clone(), found.known_as.clone())));
     all.sort_by_key(|found| found.known_as.is_some());
-    Ok((all, is_cut_short))
+    Ok((all, is_cut_short || is_partial || has_ended_run))
 }
 
 fn survey_file(path: &Path) -> Result<Survey, UsageError> {

@@ -45,6 +45,7 @@ fn a_campaign_groups_its_violations_and_sets_known_ones_aside() {
     assert!(status == Some(3) && text.contains(&format!(" 3  {signature}\n")) && text.contains("| last but"), "{text}");
     let (status, text) = campaign(&format!("'bug 7' = '{signature}'"));
     assert!(status == Some(0) && text.contains(" 3  known: bug 7\n") && text.contains("0 of 3 runs passed"), "{text}");
+    assert!(text.contains("not tested: the rest of the run"), "{text}");
 }
 
 #[test]
