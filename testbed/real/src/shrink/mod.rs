@@ -76,6 +76,10 @@ pub fn shrink(
     else {
         return Err(UsageError(format!("{}: the run has no violation that is not known", directory.display())));
     };
+    if violation.message.starts_with(&format!("{}: ", detcd_sim::steps::CHECKER)) {
+        let why = "a failed step cannot be shrunk: without the steps before it, it would fail on a correct server, too";
+        return Err(UsageError(format!("{}: {why}", directory.display())));
+    }
     let history = History::read(&directory.join(HISTORY))?;
     let starts = transcript::candidates(&saved, violation, &history.lines);
     let mut search = Search {

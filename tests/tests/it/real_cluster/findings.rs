@@ -123,3 +123,15 @@ fn a_panic_during_a_shutdown_is_a_crash() {
     let run = result(&mut real(directory.path(), &server, scenario), 3);
     assert!(run["detail"].as_str().is_some_and(|it| it.ends_with("panic: oh")), "{run}");
 }
+
+#[test]
+fn a_failed_step_is_not_shrunk() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
+    let directory = tempdir().expect("a directory");
+    let scenario = "nodes = 1\nphases.warmup = 0\nsteps = ['put a 1', { do = 'get a', expect = 'a=2' }]";
+    result(&mut real(directory.path(), &launch::detcd(), scenario), 2);
+    let output = sim(directory.path(), &["--shrink=t-1", "--server"]).arg(launch::detcd()).output().expect("it starts");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("a failed step cannot be shrunk"), "{output:?}");
+}
