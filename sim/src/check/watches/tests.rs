@@ -111,6 +111,14 @@ fn an_event_again_or_out_of_order_is_refused() {
 }
 
 #[test]
+fn an_old_first_event_has_another_message_than_a_repeated_one() {
+    let old = got(6, events(6));
+    assert!(refusal(all(0), std::slice::from_ref(&old)).contains("lies behind it, right after its creation: "));
+    assert!(refusal(all(0), &[bookmark(6), old.clone()]).contains("lies behind it: "));
+    assert!(refusal(all(6), &[old.clone(), old]).contains("lies behind it: "));
+}
+
+#[test]
 fn an_event_of_another_key_or_before_the_start_is_refused() {
     assert!(refusal(one("b", 2), &[got(6, events(3)), got(6, events(4))]).contains("not for it"));
     assert!(refusal(one("b", 2), &[got(6, events(2))]).contains("not for it"));

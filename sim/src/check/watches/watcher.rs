@@ -287,7 +287,9 @@ impl Watcher {
     fn unexpected(&self, event: &Event, revision: Revision) -> Finding {
         let shown = event.kv.as_ref().map_or_else(|| "no key".into(), show_kv);
         if revision < self.next {
-            return finding!("it got an event of revision {revision} that lies behind it: {shown}")
+            // etcd has a harmless race there, which `--known` must tell from an event that is repeated.
+            let when = if self.start == 0 && self.seen == 0 { ", right after its creation" } else { "" };
+            return finding!("it got an event of revision {revision} that lies behind it{when}: {shown}")
                 .about_revision(revision);
         }
         finding!("it got an event of revision {revision} that is not for it: {shown}").about_revision(revision)

@@ -90,7 +90,7 @@ fn clients_log_in_defragment_and_request_progress_on_any_server() {
     for server in [launch::detcd()].into_iter().chain(etcd::peer("users on etcd")) {
         let directory = tempdir().expect("a directory");
         // etcd 3.7.4 has a race in the creation of watchers.
-        fs::write(directory.path().join("known.toml"), "race = 'lies behind it'").expect("written");
+        fs::write(directory.path().join("known.toml"), "race = 'right after its creation'").expect("written");
         let mut command = real(directory.path(), &server, scenario);
         command.args((server != launch::detcd()).then_some("--known=known.toml"));
         let run = result(command.arg("--keep"), 0);
