@@ -20,6 +20,7 @@ pub enum Difference {
     HashLacksRevision,
     HashRefusesCompactionRevision,
     LeaseKeysHaveNoRevision,
+    ProgressMovesNoWatcher,
 }
 
 /// Each difference, with a release from which none has it any more, and its description for the reference.
@@ -34,6 +35,9 @@ pub const DIFFERENCES: &[(Difference, Option<Version>, &str)] = &[
     (Difference::LeaseKeysHaveNoRevision, None,
         "The keys in a `LeaseTimeToLive` response are the leader's, and its header is the member's. A key that \
          they lack is counted as not checked."),
+    (Difference::ProgressMovesNoWatcher, None,
+        "A snapshot may cancel a watcher as compacted if only progress notifications have taken it past the \
+         compaction."),
 ];
 
 impl Dialect {

@@ -48,6 +48,7 @@ use detcd_core::types::Revision;
 
 use self::streams::Streams;
 use self::watcher::Watcher;
+use super::dialect::Dialect;
 use super::model::Store;
 use super::{CheckConfig, Checker, Detail, Finding, Interest, RevisionSource, Source, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
@@ -76,6 +77,7 @@ struct ReferenceLog {
     witness: RevisionSource,
     /// Whether only the revisions that every member has compacted are forgotten.
     is_simulated: bool,
+    dialect: Dialect,
     /// The run has users, and [`super::permissions`] judges who is refused a watcher.
     has_users: bool,
     /// Compactions that did not fail: the revision, and the operation unless the reference watcher reported it.
@@ -89,6 +91,7 @@ impl ReferenceLog {
         ReferenceLog {
             has_users: false,
             is_simulated: false,
+            dialect: Dialect::default(),
             store: Store::new(),
             unread: VecDeque::new(),
             reported_at: VecDeque::new(),
@@ -181,6 +184,7 @@ impl Watches {
             reference: ReferenceLog {
                 has_users: config.token_ttl.is_some(),
                 is_simulated: config.is_simulated(),
+                dialect: config.dialect,
                 ..ReferenceLog::new(config.witness)
             },
             settle: config.settle,

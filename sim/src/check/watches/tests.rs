@@ -364,3 +364,15 @@ fn a_watcher_from_the_first_revision_is_judged() {
     assert_eq!(gets(2), Ok(()));
     assert!(gets(3).is_err());
 }
+
+#[test]
+fn only_etcd_may_cancel_a_watcher_that_bookmarks_alone_have_taken_past_a_compaction() {
+    let passes = |version, key, last| {
+        let mut checker = Watches::new(&CheckConfig { dialect: Dialect::of(version), ..CheckConfig::new(1) });
+        let rest = [compact(3), open(one(key, 2)), created(6), last, canceled(3)];
+        witness(6).iter().chain(&rest).all(|event| checker.take(0, event).is_ok())
+    };
+    assert!(passes("3.7.4", "z", bookmark(6)));
+    assert!(!passes("detcd 0.6.0", "z", bookmark(6)));
+    assert!(!passes("3.7.4", "a", got(6, events(2))));
+}

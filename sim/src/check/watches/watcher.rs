@@ -9,6 +9,7 @@ use detcd_core::proto::mvccpb::{Event, event::EventType};
 use detcd_core::types::Revision;
 
 use super::ReferenceLog;
+use crate::check::dialect::Difference;
 use crate::check::model::{KeyRange, show_kv};
 use crate::check::{Finding, Source, Topic};
 use crate::history::Nanos;
@@ -43,6 +44,8 @@ pub(super) struct Watcher {
     within: usize,
     /// The first revision that it still has to look at, as far as its client can know.
     next: Revision,
+    /// The same without its bookmarks.
+    next_by_events: Revision,
     /// The newest revision that it got an event or a bookmark of.
     seen: Revision,
     /// Responses with revisions that the reference watcher has not reported yet.
@@ -66,6 +69,7 @@ impl Watcher {
             expected: VecDeque::new(),
             within: 0,
             next: 0,
+            next_by_events: 0,
             seen: 0,
             deferred: VecDeque::new(),
         }
@@ -180,6 +184,7 @@ impl Watcher {
         self.state = State::Created;
         self.watch_id = response.watch_id;
         self.next = if self.start > 0 { self.start } else { header + 1 };
+        self.next_by_events = self.next;
         // Revision 1 has no events.
         self.judged = self.next.max(2) > reference.store.floor();
         for revision in self.next..=reference.store.head() {
@@ -209,9 +214,11 @@ impl Watcher {
         if revision > reference.compacted_at_most() {
             return Err(finding!("it was canceled for a compaction at {revision}, which no member has applied"));
         }
-        if self.next >= revision {
+        let next =
+            if reference.dialect.has(Difference::ProgressMovesNoWatcher) { self.next_by_events } else { self.next };
+        if next >= revision {
             return Err(finding!("it was canceled for the compaction at {revision}")
-                .but(Source::Model, format!("had got everything before {}", self.next)));
+                .but(Source::Model, format!("had got everything before {next}")));
         }
         Ok(())
     }
@@ -268,6 +275,7 @@ impl Watcher {
                 self.expected.pop_front();
                 self.within = 0;
                 self.next = revision + 1;
+                self.next_by_events = self.next;
             }
             self.seen = revision;
         }
