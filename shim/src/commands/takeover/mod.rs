@@ -96,7 +96,7 @@ async fn perform(host: &Host, args: &Takeover) -> Result<String, String> {
         && let Some(refusal) = run.source.refusal().await
     {
         return Err(format!(
-            "the source runs, but not with these flags for TLS and the user: {refusal}; if that is a load balancer, \
+            "the source runs, but not with these flags for TLS and the user: {refusal}; if that is not a member, \
              list the members in --source-endpoints"
         ));
     }

@@ -23,8 +23,8 @@ use crate::standby::source::connect;
 /// for the minimum. The fence keeps it from accepting writes in any case.
 const PROBE_TIMEOUT_FACTOR: u32 = 3;
 const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
-/// The timeout of a probe without such a measurement.
-const UNMEASURED_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a probe without such a measurement, or of a member that has answered since the stop command.
+const LONG_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,6 +43,11 @@ pub(super) struct Source {
 pub(super) struct Probes {
     urls: Vec<Url>,
     timeout: Duration,
+}
+
+/// Returns whether an error shows that a server runs. A load balancer without a backend only closes the connection.
+fn is_from_server(error: &CallError) -> bool {
+    error.code != Code::Unavailable || ["certificate", "alert"].iter().any(|word| error.message.contains(word))
 }
 
 fn lacks_quorum(error: &CallError) -> bool {
@@ -91,14 +96,20 @@ impl Source {
             };
             read.await.err().filter(|error| !lacks_quorum(error))
         };
-        let refusals = join_all(self.named.urls.iter().map(|(_, url)| host.within(REFUSAL_TIMEOUT, ask(url))));
-        refusals.await.into_iter().flatten().flatten().next()
+        let ask_all = async |endpoints: &Endpoints| {
+            let refusals = join_all(endpoints.urls.iter().map(|(_, url)| host.within(REFUSAL_TIMEOUT, ask(url))));
+            refusals.await.into_iter().flatten().flatten()
+        };
+        match ask_all(&self.named).await.next() {
+            None => ask_all(&self.advertised).await.find(is_from_server),
+            refusal => refusal,
+        }
     }
 
     /// Returns the probes for a source whose members this run has not reached.
     pub fn unmeasured(&self) -> Probes {
         let urls = self.named.urls.iter().chain(&self.advertised.urls).map(|(_, url)| url.clone()).collect();
-        Probes { urls, timeout: UNMEASURED_PROBE_TIMEOUT }
+        Probes { urls, timeout: LONG_PROBE_TIMEOUT }
     }
 
     /// Returns the status of each voter, with its quota if that can be found.
@@ -147,7 +158,7 @@ impl Source {
         let host = &self.named.host;
         let urls = Vec::from_iter(voters.iter().map(|voter| voter.url.clone()));
         let began = host.now();
-        host.within(UNMEASURED_PROBE_TIMEOUT, join_all(urls.iter().map(|url| self.answers(url)))).await;
+        host.within(LONG_PROBE_TIMEOUT, join_all(urls.iter().map(|url| self.answers(url)))).await;
         Probes { urls, timeout: PROBE_TIMEOUT_MIN.max((host.now() - began) * PROBE_TIMEOUT_FACTOR) }
     }
 
@@ -155,7 +166,10 @@ impl Source {
     pub async fn wait_until_stopped(&self, probes: &Probes, deadline: Instant) -> Result<(), String> {
         let host = &self.named.host;
         let wait = async |url: &Url| {
-            while host.within(probes.timeout, self.answers(url)).await == Some(true) {
+            let mut timeout = probes.timeout;
+            while host.within(timeout, self.answers(url)).await == Some(true) {
+                // It has outlasted the stop command, so one lost packet proves nothing.
+                timeout = timeout.max(LONG_PROBE_TIMEOUT);
                 if host.now() >= deadline {
                     return Err(format!("{url} still answers; --stop-command must kill each member of the source"));
                 }
