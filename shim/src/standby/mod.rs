@@ -15,8 +15,9 @@ use std::time::Duration;
 
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, StandbyChange};
+use detcd_core::standby::has_users_of;
 use detcd_core::types::{ClusterId, Revision};
-use detcd_core::{Instant, NodeStatus, Role};
+use detcd_core::{Instant, NodeStatus, Role, StoreView};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::revisions::Watching;
@@ -182,20 +183,24 @@ impl Standby {
         result.await.unwrap_or_else(|_| Err("the standby has lost its leader or its source meanwhile".into()))
     }
 
-    /// Waits until this member has all that the source has now.
+    /// Waits until this member has the keys and users that the source has now.
     pub async fn catch_up(&self, state: &pb::StandbyState) -> Result<(), String> {
         if state.differs || !state.stop_reason.is_empty() {
             return Err(detcd_core::standby::describe(state));
         }
         let (client, _) = source::connect(&self.endpoints, Some(ClusterId(state.source))).await?;
         let revision = client.current().await?.revision;
+        let users: pb::AuthStatusResponse = client.call("Auth/AuthStatus", &pb::AuthStatusRequest {}).await?;
+        let is_reached = |view: StoreView| {
+            view.revision() >= revision && (has_users_of(&view, &users) || view.auth().revision() > users.auth_revision)
+        };
         let host = self.calls.host();
         let reached = async {
-            while self.calls.view().revision() < revision {
+            while !is_reached(self.calls.view()) {
                 host.sleep(POLL_INTERVAL).await;
             }
         };
-        host.within(CATCH_UP_TIMEOUT, reached).await.ok_or(format!("it has not reached revision {revision}"))
+        host.within(CATCH_UP_TIMEOUT, reached).await.ok_or(format!("it lacks revision {revision}, or the users"))
     }
 
     /// Returns how the standby keeps up, if this member follows the source.
