@@ -4,6 +4,7 @@ import contextlib
 import os
 import signal
 import threading
+import time
 from collections.abc import Generator, Iterator
 
 import pytest
@@ -208,24 +209,28 @@ def failing_when_ended(server: Server, grace_s: float) -> Iterator[None]:
         yield
         return
     thread = threading.get_ident()
-    done = threading.Event()
+    lock = threading.Lock()
+    is_running = True
+    due: float | None = None
 
     def interrupt() -> None:
-        while not server.has_ended:
-            if done.wait(0.1):
-                return
-        wait_s = grace_s
-        # The next finalizer may wait for the cluster, too.
-        while not done.wait(wait_s):
-            signal.pthread_kill(thread, signal.SIGUSR2)
-            wait_s = GRACE_S
+        nonlocal due
+        now = time.monotonic()
+        if due is None:
+            due = now + grace_s
+        with lock:
+            if is_running and now >= due:
+                signal.pthread_kill(thread, signal.SIGUSR2)
+                # The next finalizer may wait for the cluster, too.
+                due = now + GRACE_S
 
-    previous = signal.signal(signal.SIGUSR2, lambda *_: done.is_set() or pytest.fail("detcd has stopped the test here"))
-    watcher = threading.Thread(target=interrupt, daemon=True)
+    previous = signal.signal(signal.SIGUSR2, lambda *_: is_running and pytest.fail("detcd has stopped the test here"))
+    outer = server.while_ended
+    server.while_ended = interrupt
     try:
-        watcher.start()
         yield
     finally:
-        done.set()
-        watcher.join()
+        with lock:
+            is_running = False
+        server.while_ended = outer
         signal.signal(signal.SIGUSR2, previous)

@@ -6,7 +6,7 @@ import queue
 import subprocess
 import tempfile
 import threading
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from typing import Any
 
 from .programs import find_program
@@ -16,8 +16,9 @@ class Server:
     def __init__(self, flags: Sequence[str], label: Sequence[str]) -> None:
         #: What `--json` prints, once `runs` has ended.
         self.result: dict[str, Any] = {}
-        #: Set on another thread when the process exits, which may be in the middle of a run.
-        self.has_ended = False
+        #: Called repeatedly on another thread once the process has exited, which may be in the middle of a run.
+        self.while_ended: Callable[[], None] = lambda: None
+        self._is_closed = threading.Event()
         self._command = [find_program("detcd-sim"), "serve", "--driven", "--quiet", *flags, "--", *label]
         self._lines: queue.SimpleQueue[str] = queue.SimpleQueue()
 
@@ -43,6 +44,7 @@ class Server:
                 finally:
                     # If a run is under way, the process writes its report and exits.
                     self._process.stdin.close()
+                    self._is_closed.set()
                     reader.join()
             log.seek(0)
             self.result = self.result or {"verdict": "failed", "status": 1, "summary": log.read()[-4000:].strip()}
@@ -62,4 +64,5 @@ class Server:
         for line in self._process.stdout:
             self._lines.put(line.decode())
         self._lines.put("")
-        self.has_ended = True
+        while not self._is_closed.wait(0.05):
+            self.while_ended()
