@@ -113,6 +113,8 @@ pub(crate) enum Encounter {
     LeaseChosen(usize, i64),
     /// The fault has paused or crashed the program that has this client, or else all of it.
     Halted(usize, Option<ClientId>),
+    /// The fault has paused or crashed the command, but not a child that has left its process group.
+    PartlyHalted(usize),
     Connection(Mishap),
     /// The program has closed the connection with this number. The member learns of that later.
     Closed(u64),

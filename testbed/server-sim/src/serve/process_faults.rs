@@ -23,14 +23,11 @@ fn active(world: &World) -> Option<FaultKind> {
     [ProgramCrash, ProgramPause].into_iter().find(|kind| tap.faults.values().any(|(active, _)| active == kind))
 }
 
-/// Reports that the active faults of this kind have reached the command, unless they have missed a part of it.
+/// Reports that the active faults of this kind have reached the command, or a part of it.
 fn report_halt(world: &World, kind: FaultKind, has_stray_child: bool) {
-    if has_stray_child {
-        let text = format!("{} misses a process that has left the command's group, and does not count", kind.name());
-        return world.emit(Event::Noted(text));
-    }
     for ((index, _), _) in world.tap.lock().faults.iter().filter(|(_, (active, _))| *active == kind) {
-        world.emit(Event::Encountered(Encounter::Halted(*index, None)));
+        let encounter = if has_stray_child { Encounter::PartlyHalted(*index) } else { Encounter::Halted(*index, None) };
+        world.emit(Event::Encountered(encounter));
     }
 }
 

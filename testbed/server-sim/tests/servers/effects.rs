@@ -347,6 +347,22 @@ fn the_story_tells_that_a_late_write_has_undone_a_newer_one() {
 }
 
 #[test]
+fn the_story_tells_that_a_late_put_has_outlived_its_deletion() {
+    let story = story_of(async |sim| {
+        let follower = follower(sim).await?;
+        let mut late = client_of(sim, follower).await?;
+        late.put("other", "", None).await?;
+        sim.fault(&format!("kind = 'isolate', place = 'm{}', duration_ms = 500", follower + 1)).await?;
+        assert!(timeout(SECOND / 5, late.put("job", "", None)).await.is_err());
+        client_of(sim, 2).await?.delete("job", None).await?;
+        sleep(5 * SECOND).await;
+        assert!(late.get("job", None).await?.kvs().is_empty());
+        Ok(())
+    });
+    assert!(story.contains("it committed after the deletion at"), "{story}");
+}
+
+#[test]
 fn a_restart_is_met_even_if_its_time_is_over_before_the_member_has_exited() {
     let why = why_inconclusive("nodes = 3", async |sim| {
         let follower = follower(sim).await?;

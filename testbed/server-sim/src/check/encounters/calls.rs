@@ -149,6 +149,13 @@ impl Encounters {
             let text = format!("was delayed, and {loss}; it committed after a later call, at revision {revision}");
             return (text + &undone, Harm::Suspect);
         }
+        let is_overtaken_by = |it: &&Call| {
+            matches!(it.request, Request::DeleteRange(_)) && answered_at(it).is_some_and(|at| at < revision)
+        };
+        if let Some(deletion) = self.followers(call).filter(touches).find(is_overtaken_by) {
+            let at = self.time(deletion.at);
+            return (format!("was delayed, and {loss}; it committed after the deletion at {at}"), Harm::Suspect);
+        }
         text += &retry.map(|retry| describe_retry(retry, self.served.zero)).unwrap_or_default();
         let later = Vec::from_iter(self.followers(call).filter(|it| answered_at(it) >= Some(revision)).filter(touches));
         let write = |it: &&Call| Some((it.at, self.served.changes(it.written()?).find(|kv| kv.key == own.key)?));

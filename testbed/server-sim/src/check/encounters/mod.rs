@@ -82,6 +82,8 @@ pub(crate) struct Encounters {
     compactions: SortedMap<Revision, usize>,
     /// The faults that have paused or crashed a program, each with its client unless that is unknown.
     halts: Vec<(usize, Option<ClientId>)>,
+    /// Those that have missed a child of the command. They are in the story, but are not met.
+    partial_halts: Vec<usize>,
     refusals: Vec<String>,
 }
 
@@ -217,6 +219,7 @@ impl Encounters {
             Encounter::Compacted(index, revision) => _ = self.compactions.insert(revision, index),
             Encounter::LeaseChosen(index, lease) => self.served.leases.aim_at(lease, index),
             Encounter::Halted(index, client) => self.halts.push((index, client)),
+            Encounter::PartlyHalted(index) => self.partial_halts.push(index),
             Encounter::Connection(mishap) => self.add_mishap(mishap),
             Encounter::Closed(connection) => {
                 let watches = self.served.watches.values_mut().filter(|it| it.route.connection == connection);
@@ -298,7 +301,7 @@ impl Encounters {
     }
 
     fn effects_on_the_command(&self) -> Vec<Effect> {
-        let effect = |(index, _): &(usize, _)| {
+        let effect = |index: &usize| {
             let fault = &self.causes.faults[index];
             let (what, sequel) = match fault.episode.kind {
                 FaultKind::ProgramCrash => ("killed", "started again"),
@@ -308,11 +311,13 @@ impl Encounters {
             text.extend(fault.to.map(|to| format!(", and {sequel} at {}", self.time(to))));
             Effect { at: fault.from, text, sort: "halts", harm: Harm::Possible, fault: Some(fault.episode) }
         };
-        self.halts
-            .iter()
-            .filter(|(index, client)| client.is_none() && self.has_halted(*index, true))
-            .map(effect)
-            .collect()
+        let halts = self.halts.iter().filter(|(index, client)| client.is_none() && self.has_halted(*index, true));
+        let mut effects = Vec::from_iter(halts.map(|(index, _)| effect(index)));
+        for mut partial in self.partial_halts.iter().map(effect) {
+            partial.text += "; a child outside its process group ran on, so this does not count as met";
+            effects.push(partial);
+        }
+        effects
     }
 
     pub fn account(&self) -> Account {

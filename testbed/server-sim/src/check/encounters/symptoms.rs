@@ -193,7 +193,10 @@ impl Encounters {
             _ if is_dropped => {
                 let died = at_member(&|it| it.reach == Reach::Stops && it.strikes(machine) && call.has_lost_member);
                 let broken = or_else(died, || self.causes_of_break(call.route.connection, call.at, end));
-                (late, or_else(broken, || if is_delayed { at_member(&can_delay) } else { Vec::new() }))
+                // On a slow link, a program's timeout may be shorter than what counts as a delay.
+                let has_waited = end - call.at >= DELAY_MIN;
+                let hinders = |it: &Fault| is_delayed && can_delay(it) || has_waited && it.reach.blocks();
+                (late, or_else(broken, || at_member(&hinders)))
             }
             _ if is_delayed => (late, at_member(&can_delay)),
             _ => return None,
