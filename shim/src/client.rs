@@ -332,15 +332,16 @@ impl<R: Message + Default> Responses<R> {
     pub async fn next(&mut self) -> Result<Option<R>, CallError> {
         let failure = |error: io::Error| CallError::new(&self.url, error);
         loop {
-            if let Some([_, length @ ..]) = self.buffer.first_chunk::<PREFIX_BYTES>()
-                && let length = u32::from_be_bytes(*length) as usize
+            let length =
+                self.buffer.first_chunk::<PREFIX_BYTES>().map(|[_, length @ ..]| u32::from_be_bytes(*length) as usize);
+            if let Some(length) = length
                 && self.buffer.len() >= PREFIX_BYTES + length
             {
                 self.buffer.advance(PREFIX_BYTES);
                 let response = R::decode(self.buffer.split_to(length).freeze());
                 return response.map(Some).map_err(|error| CallError::new(&self.url, error).with_code(Code::Internal));
             }
-            if self.buffer.len() > self.bytes_max {
+            if length.is_some_and(|length| length > self.bytes_max) {
                 let message = format!("the response has more than {} bytes", self.bytes_max);
                 return Err(CallError::new(&self.url, message).with_code(Code::ResourceExhausted));
             }

@@ -35,6 +35,8 @@ use crate::os::host::Host;
 /// The pause after a session doubles between these, until one has caught up.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The pause while the standby's own alarm refuses revisions. Each session fetches the backlog again.
+const ALARM_PAUSE: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -279,6 +281,7 @@ impl Standby {
                 let has_failed_before = progress.session_error.replace(why.clone()).is_some();
                 pause = if has_failed_before { RETRY_PAUSE_MAX.min(pause * 2) } else { RETRY_PAUSE_MIN };
             });
+            let pause = if self.calls.view().alarms().is_empty() { pause } else { ALARM_PAUSE };
             self.calls.host().within(pause, refuse(demands, &why)).await;
         }
     }

@@ -27,8 +27,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait for a revision doubles up to this, in case a response takes long to build.
 const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(160);
-/// A longer response ends the session, and the next session asks for fragments.
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// A longer response ends the session, and the next session asks for fragments until it has caught up.
+const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// An idle source sends nothing, and the probes notice a dead one.
 const WATCH_TIMEOUT: Duration = Duration::from_hours(24);
 
@@ -45,9 +45,9 @@ impl Watching {
     /// Returns the settings for the session after an interruption.
     pub fn after(self, interruption: &Interruption) -> Watching {
         match interruption {
-            Interruption::TooLarge(_) => Watching { uses_fragments: true, ..self },
+            Interruption::TooLarge(_) => Watching { uses_fragments: true, revision_timeout: STALL_TIMEOUT_MAX },
             Interruption::Stalled(_) => {
-                Watching { uses_fragments: false, revision_timeout: STALL_TIMEOUT_MAX.min(self.revision_timeout * 2) }
+                Watching { revision_timeout: STALL_TIMEOUT_MAX.min(self.revision_timeout * 2), ..self }
             }
             Interruption::Retry(_) | Interruption::Stop(_) => Watching::FIRST,
         }
@@ -141,6 +141,9 @@ impl Session<'_> {
     pub(super) async fn probe_lag(&self) -> Result<Infallible, Interruption> {
         loop {
             self.catch_up().await?;
+            if self.watching.uses_fragments {
+                return Err(Interruption::Retry("the standby has caught up, and reconnects without fragments".into()));
+            }
             self.standby.calls.host().sleep(PROBE_INTERVAL).await;
         }
     }
@@ -202,10 +205,11 @@ mod tests {
 
     #[test]
     fn fragments_follow_only_a_long_response_and_each_stall_doubles_the_wait() {
-        let long = Watching::FIRST.after(&Interruption::TooLarge(String::new()));
-        assert_eq!([Watching::FIRST.uses_fragments, long.uses_fragments], [false, true]);
-        let stalled = long.after(&Interruption::Stalled(String::new()));
+        let stalled = Watching::FIRST.after(&Interruption::Stalled(String::new()));
         assert_eq!(stalled, Watching { uses_fragments: false, revision_timeout: 2 * STALL_TIMEOUT });
-        assert_eq!(stalled.after(&Interruption::Retry(String::new())), Watching::FIRST);
+        let long = stalled.after(&Interruption::TooLarge(String::new()));
+        assert_eq!(long, Watching { uses_fragments: true, revision_timeout: STALL_TIMEOUT_MAX });
+        assert_eq!(long.after(&Interruption::Stalled(String::new())), long);
+        assert_eq!(long.after(&Interruption::Retry(String::new())), Watching::FIRST);
     }
 }

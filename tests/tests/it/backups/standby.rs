@@ -285,7 +285,7 @@ fn a_standby_catches_up_with_more_than_fits_into_one_response() {
     let mut standby = standby_of_first(&source);
     standby.kill(0);
     let revision = with_client(&source, async |client| {
-        for _ in 0..70 {
+        for _ in 0..40 {
             client.put("large", vec![0; 1 << 20], None).await.expect("it writes");
         }
         client.put("last", "", None).await.expect("it writes").header().expect("a header").revision()
