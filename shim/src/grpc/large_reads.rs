@@ -45,6 +45,8 @@ const MODEST_PARTS: usize = 256;
 const SEND_NANOS_PER_BYTE: u64 = 1;
 /// A read is a list if it returns more keys than this, and otherwise a get.
 const GET_KEYS_MAX: usize = 8;
+/// How many gets from disk may be under way, on all connections together.
+const GETS_MAX: usize = 4 * DISK_READS_MAX;
 /// The concurrent disk reads of all lists, and of one connection's. The rest are for gets and watch events.
 const LIST_READS_MAX: usize = DISK_READS_MAX / 4 * 3;
 const OWN_LIST_READS_MAX: usize = DISK_READS_MAX / 2;
@@ -69,6 +71,7 @@ pub struct LargeReads {
     list_reads_free: Arc<Semaphore>,
     /// The places of gets that wait for their connection's turn at the disk.
     queued_gets_free: Semaphore,
+    gets_free: Arc<Semaphore>,
 }
 
 #[derive(Default)]
@@ -176,6 +179,7 @@ impl LargeReads {
             waiting_free: Semaphore::new(memory.budget_bytes() / WAITING_PARTS / TICKET_BYTES),
             list_reads_free: Arc::new(Semaphore::new(LIST_READS_MAX)),
             queued_gets_free: Semaphore::new(calls.calls_max()),
+            gets_free: Arc::new(Semaphore::new(GETS_MAX)),
             memory,
             piece_bytes: calls.host().limit(Limit::ResponsePiece, SHORT_BYTES_MAX),
             slices: Lanes::new(calls, metrics.busy_seconds.clone()),
@@ -298,14 +302,17 @@ impl Ticket {
         lanes.run(turn, Duration::ZERO, job).await
     }
 
-    /// Waits until the connection has few enough gets from disk under way. Until then, a get reserves no memory, like
-    /// a pending request, and the number of such gets has the same limit.
-    async fn queue_get(&self) -> Result<OwnedSemaphorePermit, Status> {
+    /// Waits until the connection and the member have few enough gets from disk under way. Until then, a get reserves
+    /// no memory, like a pending request, and the number of such gets has the same limit.
+    async fn queue_get(&self) -> Result<[OwnedSemaphorePermit; 2], Status> {
         let reads = &self.reads;
         let turn = match reads.queued_gets_free.try_acquire() {
             Ok(_place) => {
-                let turn = Arc::clone(&self.turns.gets).acquire_owned();
-                reads.calls.host().within(reads.calls.timeout(), turn).await.and_then(Result::ok)
+                let turn = async {
+                    let own = Arc::clone(&self.turns.gets).acquire_owned().await.ok()?;
+                    Some([own, Arc::clone(&reads.gets_free).acquire_owned().await.ok()?])
+                };
+                reads.calls.host().within(reads.calls.timeout(), turn).await.flatten()
             }
             Err(_) => None,
         };

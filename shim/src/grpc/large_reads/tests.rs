@@ -200,13 +200,15 @@ async fn a_burst_of_gets_from_disk_takes_turns_instead_of_memory() {
     cluster.run_ms(100);
     let view = cluster.node(0).view();
     let reads = large_reads(&FakeNode::new(GETS));
-    let connection = Arc::default();
-    let get = async |_| {
-        let request = ReadRequest::Range(pb::RangeRequest { key: "a".into(), ..Default::default() });
-        let unread = Unread { request, view: view.clone(), header: Default::default() };
-        reads.answer(&connection, unread).await.err().map(|error| error.status())
-    };
-    // This cluster has no reader of value files, so a get that reaches the disk fails there.
-    let errors = futures_util::future::join_all((0..GETS).map(get)).await;
-    assert_eq!(errors, vec![Some(Status::ValueUnreadable); GETS]);
+    for count in [1, GETS] {
+        let connections = Vec::from_iter((0..count).map(|_| Arc::default()));
+        let get = async |number: usize| {
+            let request = ReadRequest::Range(pb::RangeRequest { key: "a".into(), ..Default::default() });
+            let unread = Unread { request, view: view.clone(), header: Default::default() };
+            reads.answer(&connections[number % count], unread).await.err().map(|error| error.status())
+        };
+        // This cluster has no reader of value files, so a get that reaches the disk fails there.
+        let errors = futures_util::future::join_all((0..GETS).map(get)).await;
+        assert_eq!(errors, vec![Some(Status::ValueUnreadable); GETS], "{count} connections");
+    }
 }
