@@ -24,6 +24,9 @@ pub trait StepDialer: Dialer {
 pub struct StepCalls<D: Dialer> {
     /// Whether the calls go into the history.
     pub are_recorded: Cell<bool>,
+    /// Whether the calls stand for one client of all members, as an operator's writer does. Like a balancer, it uses a
+    /// connection only once the member has answered, and a lack of connection counts only if it has no other.
+    pub is_balanced: bool,
     dialer: D,
     timeout: Nanos,
     connections: RefCell<SortedMap<MachineId, D::Connection>>,
@@ -32,7 +35,7 @@ pub struct StepCalls<D: Dialer> {
 impl<D: StepDialer> StepCalls<D> {
     /// Creates a client whose calls have this `timeout`.
     pub fn new(dialer: D, timeout: Nanos) -> StepCalls<D> {
-        StepCalls { are_recorded: true.into(), dialer, timeout, connections: RefCell::default() }
+        StepCalls { are_recorded: true.into(), is_balanced: false, dialer, timeout, connections: RefCell::default() }
     }
 
     /// Makes a call, and records it. One that gets no connection has failed, as in a [`Pool`](super::Pool).
@@ -40,11 +43,12 @@ impl<D: StepDialer> StepCalls<D> {
         let dialer = &self.dialer;
         let deadline = dialer.now() + self.timeout;
         let silence = || if dialer.now() >= deadline { TIMEOUT } else { UNREACHABLE }.to_string();
-        let op = if self.are_recorded.get() { dialer.new_op(&call) } else { None };
-        if let Some(op) = op {
-            dialer.record(HistoryEvent::Invoke { op, client: dialer.new_client(), request: call.request.clone() });
+        let mut op = if self.is_balanced { None } else { self.invoke(&call) };
+        let connection = dialer.within(self.timeout, self.connect(call.machine)).await.flatten();
+        if self.is_balanced && (connection.is_some() || !self.has_connection()) {
+            op = self.invoke(&call);
         }
-        let (outcome, message) = match dialer.within(self.timeout, self.connect(call.machine)).await.flatten() {
+        let (outcome, message) = match connection {
             Some(connection) => {
                 let time_left = deadline.saturating_sub(dialer.now());
                 let asked = dialer.within(time_left, dialer.ask(connection, call.request)).await;
@@ -71,6 +75,21 @@ impl<D: StepDialer> StepCalls<D> {
         }
     }
 
+    /// Records the start of a call, if it goes into the history.
+    fn invoke(&self, call: &Call) -> Option<OpId> {
+        if !self.are_recorded.get() {
+            return None;
+        }
+        let op = self.dialer.new_op(call)?;
+        let client = self.dialer.new_client();
+        self.dialer.record(HistoryEvent::Invoke { op, client, request: call.request.clone() });
+        Some(op)
+    }
+
+    fn has_connection(&self) -> bool {
+        self.connections.borrow().iter().any(|(machine, connection)| !self.dialer.is_closed(*machine, connection))
+    }
+
     /// Makes the next call to `machine` dial again.
     pub fn disconnect(&self, machine: MachineId) {
         self.connections.borrow_mut().remove(&machine);
@@ -82,6 +101,9 @@ impl<D: StepDialer> StepCalls<D> {
             return Some(connection);
         }
         let connection = self.dialer.dial(machine).await?;
+        if self.is_balanced && !self.dialer.greet(connection.clone()).await {
+            return None;
+        }
         self.connections.borrow_mut().insert(machine, connection.clone());
         Some(connection)
     }

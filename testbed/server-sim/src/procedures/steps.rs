@@ -49,7 +49,8 @@ fn fail(world: &World, Violation { kind, checker, finding, .. }: Violation) {
 pub(super) async fn run(operator: &Rc<Operator>, steps: Interpreter) {
     let world = &operator.world;
     operator.found(Origin::Flags);
-    let calls = StepCalls::new(Members(Rc::clone(&operator.clients)), world.plan.workload.timeout_ns);
+    let mut calls = StepCalls::new(Members(Rc::clone(&operator.clients)), world.plan.workload.timeout_ns);
+    calls.is_balanced = true;
     let hosts = Simulated {
         operator: Rc::clone(operator),
         calls,
