@@ -154,6 +154,17 @@ pub struct RunReport {
     pub moments: Vec<Moment>,
 }
 
+impl Scenario {
+    /// Says so if each of an operator's acts has failed, by these results.
+    #[doc(hidden)]
+    pub fn idle_steps(&self, results: &[crate::impact::StepResult]) -> Option<String> {
+        let has_failed = |text| results.iter().any(|it| it.is_unexpected_error && it.step == text);
+        let acts = Vec::from_iter(self.commands().filter(|(_, command)| matches!(command, Command::Host(_))));
+        let is_idle = !acts.is_empty() && acts.iter().all(|(step, _)| has_failed(step.text()));
+        is_idle.then(|| "each of the operator's steps has failed".into())
+    }
+}
+
 impl RunReport {
     /// Like [`RunReport::checked_against`], but also says where the load or the faults differed from `scenario`.
     #[doc(hidden)]
@@ -196,10 +207,7 @@ impl RunReport {
     fn idle_operator(&self, scenario: &Scenario) -> Option<String> {
         let operator = scenario.server.as_ref()?.operator.as_ref()?;
         if scenario.has_operator_steps() {
-            let has_failed = |text| self.impact.steps.iter().any(|it| it.is_unexpected_error && it.step == text);
-            let acts = Vec::from_iter(scenario.commands().filter(|(_, command)| matches!(command, Command::Host(_))));
-            let is_idle = !acts.is_empty() && acts.iter().all(|(step, _)| has_failed(step.text()));
-            return is_idle.then(|| "each of the operator's steps has failed".into());
+            return scenario.idle_steps(&self.impact.steps);
         }
         let has_acted = operator.procedures.iter().any(|procedure| self.marks.contains_key(procedure.mark()));
         (!has_acted).then(|| "the operator could perform none of the procedures; some need `members.joins`".into())

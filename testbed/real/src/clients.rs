@@ -139,6 +139,11 @@ pub(crate) async fn run(world: Rc<World>) {
             world.sleep_during_load(op.at).await;
             if !world.admits(op) {
                 continue;
+            } else if world.log.now() >= until.min(plan.heal_at) {
+                let mut account = world.account.borrow_mut();
+                account.skipped.insert(op.id);
+                account.late_watches += 1;
+                continue;
             }
             let client = Rc::clone(&clients[op.client as usize]);
             let request = workload::watch_create(op.draw, &plan.workload, &client.seen.borrow());

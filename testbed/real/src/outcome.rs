@@ -92,10 +92,13 @@ fn measure(lines: &[TraceLine], plan: &Plan, account: &Account) -> RunReport {
     account.idle_faults.iter().for_each(|number| meter.dismiss_fault(*number as usize));
     let end = lines.last().map_or(0, |line| line.at);
     let leader_changes = terms.len().saturating_sub(1) as u64;
+    let late_watches = (account.late_watches > 0)
+        .then(|| format!("{} watches were never opened, because the load fell behind", account.late_watches));
     RunReport {
         sim_ms: end.div_ceil(1_000_000),
         faults: account.faults.clone(),
         leader_changes,
+        warnings: Vec::from_iter(late_watches),
         impact: meter.finish_plan(end, plan, |op| !account.skipped.contains(&op.id) && account.throttle.admits(op)),
         ..RunReport::default()
     }
@@ -197,7 +200,8 @@ impl Outcome {
             run.tested.unmet.extend(waived.into_iter().map(|what| format!("a minimum of [expect], with {what}")));
         }
         let unchecked = (checked.exit_status() == EXIT_NOT_JUDGED).then(|| checked.detail.clone().unwrap_or_default());
-        let has_passed = findings.is_empty() && !is_interrupted;
+        let is_only_known = findings.iter().all(|found| found.known_as.is_some()) && !is_cut_short;
+        let has_passed = (findings.is_empty() || is_only_known) && !is_interrupted;
         let inconclusive = if has_passed { run.why_inconclusive().or(unchecked) } else { None };
         let last_lines = account.last_lines;
         Ok(Outcome { setup, run, checked, findings, last_lines, is_interrupted, inconclusive, directory: None })
@@ -350,7 +354,9 @@ impl fmt::Display for Outcome {
                 writeln!(f, "  explain: detcd-replay explain {}", quoted(&history))?;
             }
         }
-        if let Some(directory) = self.directory.as_ref().filter(|_| self.ending().is_some()) {
+        if let Some(directory) = &self.directory
+            && self.ending().is_some_and(|ending| ending.checker != detcd_sim::steps::CHECKER)
+        {
             let directory = quoted(&directory.to_string_lossy());
             writeln!(f, "  shrink:  detcd-sim real --shrink {directory} {}", self.setup.target_arguments)?;
         }

@@ -38,6 +38,8 @@ pub struct Account {
     pub assigned: BTreeMap<u64, Due>,
     /// The IDs of the planned operations that this level leaves out, once their requests are known.
     pub skipped: BTreeSet<u64>,
+    /// How many of those are watches whose end had passed before they could be opened.
+    pub late_watches: u64,
     /// From when each call has waited for which member, in the order of time.
     pub attempts: Vec<(Nanos, OpId, MachineId)>,
     pub deviations: Vec<Deviation>,

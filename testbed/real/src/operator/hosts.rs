@@ -1,6 +1,6 @@
 //! An operator's hosts, as processes and directories.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -50,6 +50,8 @@ pub(super) struct Processes {
     pub results: RefCell<Vec<StepResult>>,
     /// The first exit of a member that is a bug.
     pub crash: RefCell<Option<Violation>>,
+    /// Whether a step has changed a disk, the flags or the members, after which a member may have a reason to exit.
+    is_altered: Cell<bool>,
     cluster: RefCell<Cluster>,
     services: RefCell<PerMachine<Service>>,
     began: Instant,
@@ -80,6 +82,7 @@ impl Processes {
             has_quota: plan.has_quota(),
             results: RefCell::default(),
             crash: RefCell::default(),
+            is_altered: false.into(),
             began: Instant::now(),
             error: RefCell::default(),
         })
@@ -170,7 +173,13 @@ impl Hosts for Processes {
     }
 
     fn begin(&self, operation: &Operation, _: Option<usize>) {
+        use Act::{Backup, Expect, Image, Kill, Start, Stop, Wait};
         use io::Write as _;
+        if !matches!(operation.act, Start | Stop | Kill | Wait | Expect | Image | Backup)
+            || !operation.settings.is_empty()
+        {
+            self.is_altered.set(true);
+        }
         for member in self.cluster.borrow().members() {
             let log = fs::File::options().create(true).append(true).open(member.log_path());
             self.checked(log.and_then(|mut log| log.write_all(format!("==== {operation}\n").as_bytes())));
@@ -182,6 +191,7 @@ impl Hosts for Processes {
     }
 
     fn configure(&self, host: MachineId, config: &NodeConfig) {
+        self.is_altered.set(true);
         self.services.borrow_mut()[host].knob_flags = changed_flags(&self.program, &self.planned[host], config);
     }
 
@@ -228,7 +238,8 @@ impl Hosts for Processes {
             // A member that exits over its data again and again may be about to do so when it is stopped.
             let is_shutting_down = !service.is_started && service.has_served && service.exited_at.is_none();
             service.exited_at = Some(Instant::now());
-            if is_accident(status, &log) || is_shutting_down && has_panicked(&log) {
+            let has_no_reason = service.is_started && !self.is_altered.get();
+            if has_no_reason || is_accident(status, &log) || is_shutting_down && has_panicked(&log) {
                 let finding = Finding::from(format!("{host} exited ({status}): {}", last_words(&log).0));
                 self.crash.borrow_mut().get_or_insert(finding.violation(ViolationKind::Crash, "no-halt", self.now()));
             }

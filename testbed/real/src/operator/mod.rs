@@ -79,7 +79,8 @@ pub struct Comparison {
     ends: Vec<End>,
     /// The sections, fields and flags of the scenario that have no effect on some server.
     left_out: BTreeSet<String>,
-    has_bounds: bool,
+    /// Why the steps have not tested what the scenario asks for, whatever the servers did.
+    untested: Option<String>,
 }
 
 /// An operator's hosts have no relays and no model disks, and nothing is measured.
@@ -111,11 +112,18 @@ impl Comparison {
         for run in runs {
             ends.push(run.await.map_err(|error| error.to_string())??);
         }
+        let scenario = &setups[0].scenario;
+        let has_bounds = scenario.expect.upper_bounds() != Expect::default();
+        let idle = Vec::from_iter(ends.iter().map(|end| scenario.idle_steps(&end.results)));
+        let untested = match has_bounds {
+            true => Some("the bounds are untested, because [expect] was left out".into()),
+            false => idle.into_iter().reduce(Option::and).flatten(),
+        };
         Ok(Comparison {
             steps: setups[0].plan.script.steps.clone(),
             ends,
             left_out: setups.iter().flat_map(left_out).collect(),
-            has_bounds: setups[0].scenario.expect.upper_bounds() != Expect::default(),
+            untested,
         })
     }
 
@@ -143,7 +151,7 @@ impl Comparison {
         match self.ends.iter().find(|end| has_detcd && !end.is_detcd && !end.has_written) {
             _ if self.verdict() != Verdict::Ok => None,
             Some(End { server, .. }) => Some(format!("{server} has never taken a write, so nothing was compared")),
-            None => self.has_bounds.then(|| "the bounds are untested, because [expect] was left out".into()),
+            None => self.untested.clone(),
         }
     }
 

@@ -236,11 +236,23 @@ fn a_crash_fails_an_operators_run() {
     if etcd::lacks_linux("`detcd-sim real`") {
         return;
     }
+    for (words, status) in [("panicked at a", 101), ("panic: failed to recover", 2)] {
+        let directory = tempdir().expect("a directory");
+        let script = format!("[ $1 = --name=m1 ] && mkdir once 2>&- && echo '{words}' && exit {status}");
+        let scenario = "nodes = 1\nsteps = ['image m1', { do = 'get a', expect = 'error' }]";
+        let run = result(&mut real(directory.path(), &wrapped(directory.path(), &script), scenario), 3);
+        assert!(run["servers"][0]["detail"].as_str().is_some_and(|it| it.ends_with(words)), "{run}");
+    }
+}
+
+#[test]
+fn an_operators_run_is_inconclusive_if_each_act_has_failed() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
     let directory = tempdir().expect("a directory");
-    let server = wrapped(directory.path(), "[ $1 = --name=m1 ] && mkdir once 2>&- && echo 'panicked at a' && exit 101");
-    let scenario = "nodes = 1\nsteps = ['image m1', { do = 'get a', expect = 'error' }]";
-    let run = result(&mut real(directory.path(), &server, scenario), 3);
-    assert!(run["servers"][0]["detail"].as_str().is_some_and(|it| it.ends_with("panicked at a")), "{run}");
+    let run = result(&mut real(directory.path(), &launch::detcd(), "nodes = 1\nsteps = ['roll-back m1']"), 4);
+    assert_eq!(run["inconclusive"], "each of the operator's steps has failed", "{run}");
 }
 
 #[test]
