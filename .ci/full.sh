@@ -148,9 +148,7 @@ section_speed() {
     cargo build --locked --release --bin detcd
     local tree=target/released/$released-release
     if [ ! -e $tree/detcd ]; then
-        mkdir -p $tree
-        git archive $released | tar --extract --touch --directory $tree
-        cp rust-toolchain.toml $tree
+        unpack_released $released $tree
         (cd $tree && cargo build --locked --release --bin detcd --target-dir ../target)
         cp target/released/target/release/detcd $tree/detcd
     fi
@@ -278,14 +276,20 @@ section_upgrade() {
     python3 -B tests/procedures/upgrade.py target/debug/detcd target/released/$released/detcd
 }
 
+# unpack_released COMMIT DIRECTORY prepares an old tree for today's compiler, which has stricter lints.
+unpack_released() {
+    git cat-file -e $1 || { echo "commit $1 is missing; try git fetch --unshallow"; return 1; }
+    mkdir -p $2
+    git archive $1 | tar --extract --touch --directory $2
+    cp rust-toolchain.toml $2
+    sed -i 's/^unused_must_use = "deny"/unused_must_use = "allow"/' $2/Cargo.toml
+}
+
 # Unpacks a commit into target/released/COMMIT, and builds its `detcd` there.
 build_released() {
     local tree=target/released/$1
     [ ! -e $tree/detcd ] || return 0
-    git cat-file -e $1 || { echo "commit $1 is missing; try git fetch --unshallow"; return 1; }
-    mkdir -p $tree
-    git archive $1 | tar --extract --touch --directory $tree
-    cp rust-toolchain.toml $tree
+    unpack_released $1 $tree
     # All get the profiles of $released, which end the file. Those of 7734d58 optimise every dependency.
     sed -i '/^\[profile/,$d' $tree/Cargo.toml
     git show $released:Cargo.toml | sed -n '/^\[profile/,$p' >>$tree/Cargo.toml
