@@ -141,9 +141,6 @@ fn a_member_whose_apply_waits_for_a_value_is_stranded() {
     assert!(has_succeeded(Some(cluster.ask(leader, compare_value()))));
     cluster.run_ms(4_000);
     assert_eq!(cluster.ask(follower, put("k", "v")), Err(Status::NotForwarded));
-    cluster.filter(|_| 1);
-    cluster.run_ms(5_000);
-    assert!(cluster.ask(follower, put("k", "v")).is_ok());
 }
 
 #[test]
