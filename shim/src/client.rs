@@ -22,6 +22,7 @@ use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use prost::Message;
+use tokio::sync::oneshot;
 
 use crate::config::arguments::ClientFlags;
 use crate::config::tls::{FlagFile, Pair, TlsConfig};
@@ -277,6 +278,9 @@ impl Client {
             let length = u32::try_from(message.len()).expect("a request is shorter than 4 GiB").to_be_bytes();
             Ok(Frame::data([&[0], &length[..], &message].concat().into()))
         };
+        // hyper keeps a call and its connection open for as long as the requests go on.
+        let (call, dropped) = oneshot::channel();
+        let requests = requests.take_until(dropped);
         let mut request = http::Request::post(format!("{}{path}", self.origin()))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
@@ -306,6 +310,7 @@ impl Client {
             timeout: self.timeout,
             trailers: head.headers,
             message: PhantomData,
+            _call: call,
         })
     }
 }
@@ -325,6 +330,8 @@ pub(crate) struct Responses<R> {
     /// At first the headers, which have the status if there is no response.
     trailers: HeaderMap,
     message: PhantomData<R>,
+    /// Dropping this ends the requests.
+    _call: oneshot::Sender<()>,
 }
 
 impl<R: Message + Default> Responses<R> {

@@ -292,4 +292,5 @@ fn a_standby_catches_up_with_more_than_fits_into_one_response() {
     });
     standby.restart(0).expect("it restarts");
     wait_for_revision(&standby, revision);
+    wait_for("the end of the earlier watches", || metric(&source, "etcd_debugging_mvcc_watch_stream_total") == 1);
 }
