@@ -2,7 +2,8 @@
 
     python3 tests/procedures/upgrade.py DETCD RELEASED_DETCD
 
-The state after each restart must restore by revision and by time, and the released program must verify the archive.
+The state after each restart must restore by revision and by time. The released program must verify what was archived
+under the hold.
 """
 
 import datetime
@@ -62,6 +63,12 @@ def restart(writer, number, program, flags):
     return keys, revision, now
 
 
+def last_revision(program, archive, key):
+    """Verifies the archive, which must have no gap."""
+    (span,) = json.loads(run(program, "verify", archive, "-w", "json", *key))["spans"]
+    return span["last"]["revision"]
+
+
 def main(detcd, released, folder):
     archive = folder / "archive"
     (folder / "key").write_text(os.urandom(32).hex())
@@ -70,12 +77,13 @@ def main(detcd, released, folder):
         released, folder / "cluster", 3, ["--archive-url", archive, "--archive-max-lag", "2s", *key]
     ) as cluster:
         writer = Writer(cluster.start())
-        rolls = [(detcd, [HOLD]), (released, []), (detcd, [])]
-        states = [restart(writer, number, *roll) for roll in rolls for number in range(3)]
+        states = [restart(writer, number, detcd, [HOLD]) for number in range(3)]
+        held_revision = states[-1][1]
+        states += [restart(writer, number, released, []) for number in range(3)]
+        assert last_revision(released, archive, key) >= held_revision
+        states += [restart(writer, number, detcd, []) for number in range(3)]
         cluster.stop()
-    for program in detcd, released:
-        (span,) = json.loads(run(program, "verify", archive, "-w", "json", *key))["spans"]
-        assert span["last"]["revision"] == states[-1][1], span
+    assert last_revision(detcd, archive, key) == states[-1][1]
     for keys, revision, now in states:
         for target in ["--revision", revision], ["--time", now]:
             with tempfile.TemporaryDirectory() as place, Cluster(detcd, Path(place), 1, key) as restored:
