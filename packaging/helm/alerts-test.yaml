@@ -64,7 +64,7 @@ tests:
     alertname: detcdTwoHistories
     exp_alerts:
     - exp_labels: {instance: "1", severity: critical}
-      exp_annotations: {summary: A peer of 1 has a different history. Keep all data directories, and read the log.}
+      exp_annotations: {summary: "A peer of 1 has a different history. Keep all data directories, and read the log."}
 - interval: 1m
   input_series:
   - {series: 'detcd_encryption_key_reload_failures_total{instance="1"}', values: 0+1x20}
