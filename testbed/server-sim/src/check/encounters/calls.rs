@@ -144,8 +144,10 @@ impl Encounters {
             let undone = undone(revision, again);
             return undone.map_or((text.clone(), Harm::Possible), |it| (text + &it, Harm::Suspect));
         }
-        let overtaken_at = self.followers(call).filter_map(Call::written).min().filter(|_| call.struck_by.is_none());
-        if let Some(undone) = overtaken_at.and_then(|first| undone(first - 1, revision)) {
+        let overtaken_at = self.followers(call).filter_map(Call::written).min();
+        if call.struck_by.is_none()
+            && let Some(undone) = overtaken_at.and_then(|first| undone(first - 1, revision))
+        {
             let text = format!("was delayed, and {loss}; it committed after a later call, at revision {revision}");
             return (text + &undone, Harm::Suspect);
         }

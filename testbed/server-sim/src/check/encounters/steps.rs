@@ -35,7 +35,7 @@ fn step_behind(so_far: &StepsSoFar, disruption: Disruption, machine: MachineId, 
     let steps = so_far.begun.iter().enumerate();
     let alike = steps.filter(|(_, step)| step.disruption == Some(disruption) && is_in_time(step));
     let latest = alike.max_by_key(|(_, step)| step.ended_at.is_none_or(|end| at <= end)).map(|(index, _)| index);
-    removal.copied().filter(|_| disruption == Disruption::Maintenance).or(latest)
+    if disruption == Disruption::Maintenance { removal.copied().or(latest) } else { latest }
 }
 
 impl Encounters {
