@@ -136,7 +136,8 @@ def values(release: Release, client: Client) -> None:
 
 def upgrade(release: Release, client: Client, chart: Path) -> None:
     """A release of the last version upgrades with its values, rolls back, and shrinks only afterwards."""
-    command = f"upgrade detcd {release.chart} --reuse-values --set image.tag=current,minReadySeconds=0"
+    hold = "--set extraArgs={--bcrypt-cost=4,--hold-cluster-version}"
+    command = f"upgrade detcd {release.chart} --reuse-values {hold} --set image.tag=current,minReadySeconds=0"
     release.chart = chart
     release.values = {"replicas": 3}
     release.apply(image={"tag": "released"})
