@@ -1,12 +1,14 @@
 //! Tests the exact code and message of every error of the Lock and Election services.
 
+use std::time::{Duration, Instant};
+
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::{v3electionpb as election, v3lockpb as lock};
 use detcd_tests::rpc::maintenance_client::MaintenanceClient;
 use pb::alarm_request::AlarmAction;
 use tonic::{Code, Status};
 
-use super::client::{Client, three_members};
+use super::client::{Client, TIMEOUT, three_members};
 
 /// Expects the code `Unknown`: etcd implements these services with its client library, whose errors have no gRPC code.
 fn expect(what: &str, error: Status, text: &str) {
@@ -63,11 +65,17 @@ async fn a_member_without_a_quorum_says_so_in_time_and_at_once_if_a_leader_is_as
     let lease = clients[0].grant(60).await;
     cluster.kill(1);
     cluster.kill(2);
-    let begin = std::time::Instant::now();
-    let error = clients[0].lock("n", lease).await.expect_err("nobody answers");
-    assert_eq!(error.code(), Code::Unknown, "{error:?}");
-    assert!(error.message().starts_with("etcdserver: request timed out"), "{error:?}");
-    assert!(begin.elapsed() >= std::time::Duration::from_secs(6));
+    // While the member still knows a leader, it sends the write, and its timeout has another message.
+    let mut maintenance = MaintenanceClient::new(clients[0].0.clone());
+    let loses_leader = async {
+        while maintenance.status(pb::StatusRequest {}).await.expect("it answers").into_inner().leader != 0 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, loses_leader).await.expect("it loses its leader");
+    let begin = Instant::now();
+    expect("lock", clients[0].lock("n", lease).await.expect_err("nobody answers"), "context deadline exceeded");
+    assert!(begin.elapsed() >= Duration::from_secs(6));
     let mut request = tonic::Request::new(lock::LockRequest { name: "n".into(), lease });
     request.metadata_mut().insert("hasleader", "true".parse().expect("ASCII"));
     let error = clients[0].locks().lock(request).await.expect_err("nobody leads");
