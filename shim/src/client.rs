@@ -227,6 +227,11 @@ impl Client {
         Ok(self.call::<pb::RangeResponse>("KV/Range", &request).await?.header.unwrap_or_default())
     }
 
+    /// Returns whether authentication is enabled, and the revision of the users and roles.
+    pub async fn auth_status(&self) -> Result<pb::AuthStatusResponse, CallError> {
+        self.call("Auth/AuthStatus", &pb::AuthStatusRequest {}).await
+    }
+
     /// Returns the member's status.
     pub async fn status(&self) -> Result<pb::StatusResponse, CallError> {
         self.call("Maintenance/Status", &pb::StatusRequest {}).await

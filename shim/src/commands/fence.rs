@@ -44,7 +44,7 @@ pub(super) async fn rejects_writes(client: &Client) -> Result<bool, CallError> {
 
 pub(super) async fn standing(client: &Client) -> Result<Standing, CallError> {
     let header = client.current().await?;
-    let auth = match client.call::<pb::AuthStatusResponse>("Auth/AuthStatus", &pb::AuthStatusRequest {}).await {
+    let auth = match client.auth_status().await {
         Err(error) if error.message.starts_with("unknown method") => None,
         status => status.map(|status| Some((status.enabled, status.auth_revision)))?,
     };

@@ -93,7 +93,7 @@ async fn attempt(args: &Reconcile, endpoints: &Endpoints, passwords: &[String]) 
     }
     if let Some((_, password)) = endpoints.login.as_ref().filter(|_| args.enables_auth) {
         ensure(&client, &Account::root(), password).await?;
-        if !client.call::<pb::AuthStatusResponse>("Auth/AuthStatus", &pb::AuthStatusRequest {}).await?.enabled {
+        if !client.auth_status().await?.enabled {
             change(&client, "AuthEnable", &pb::AuthEnableRequest {}).await?;
             say("enabled authentication");
         }

@@ -192,7 +192,7 @@ impl Standby {
         }
         let (client, _) = source::connect(&self.endpoints, Some(ClusterId(state.source))).await?;
         let revision = client.current().await?.revision;
-        let users: pb::AuthStatusResponse = client.call("Auth/AuthStatus", &pb::AuthStatusRequest {}).await?;
+        let users = client.auth_status().await?;
         let is_reached = |view: StoreView| {
             view.revision() >= revision && (has_users_of(&view, &users) || view.auth().revision() > users.auth_revision)
         };

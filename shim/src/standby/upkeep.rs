@@ -219,7 +219,7 @@ impl Session<'_> {
 
     async fn has_users(&self) -> Result<bool, String> {
         let before = self.standby.calls.view().auth().revision();
-        let status = self.client.call("Auth/AuthStatus", &pb::AuthStatusRequest {}).await?;
+        let status = self.client.auth_status().await?;
         if let Err(why) = check_auth_revision(before, &status) {
             self.commit(StandbyChange::Stop(why.clone())).await?;
             return Err(why);

@@ -45,11 +45,16 @@ fn writes(cluster: &Cluster) -> bool {
 
 /// Changes "the original" in the database of an etcd member.
 fn alter_original_value(source: &mut Cluster, member: usize) {
+    alter_database(source, member, b"the original", b"The original");
+}
+
+/// Replaces bytes in the database of an etcd member.
+fn alter_database(source: &mut Cluster, member: usize, old: &[u8], new: &[u8]) {
     source.terminate(member).expect("it stops");
     let file = source.members()[member].data_dir().join("member/snap/db");
     let mut database = std::fs::read(&file).expect("it has a database");
-    while let Some(at) = database.windows(12).position(|bytes| bytes == b"the original") {
-        database[at] = b'T';
+    while let Some(at) = database.windows(old.len()).position(|bytes| bytes == old) {
+        database[at..at + old.len()].copy_from_slice(new);
     }
     std::fs::write(&file, database).expect("it is written");
     source.restart(member).expect("it restarts");
@@ -245,6 +250,43 @@ fn a_dry_run_finds_that_the_standby_has_copied_a_diverged_member() {
     source.restart(1).expect("it restarts");
     let (is_done, said) = takeover(&standby, &["--dry-run"]);
     assert!(!is_done && !said.contains("a compaction kept"), "{said}");
+}
+
+#[test]
+fn a_dry_run_tells_users_that_change_from_a_voter_with_other_users() {
+    let Some(program) = etcd::peer("a takeover from an etcd whose users change") else { return };
+    let mut source = Cluster::start(&ClusterOptions { program, members: 3, flags: Vec::new() }).expect("it comes up");
+    let standby = standby_of_first(&source);
+    let mut roles: u64 = 0;
+    for _ in 0..3 {
+        let (_, said) = std::thread::scope(|scope| {
+            let dry_run = scope.spawn(|| takeover(&standby, &["--dry-run"]));
+            with_client(&source, async |client| {
+                while !dry_run.is_finished() {
+                    roles += 1;
+                    client.role_add(format!("role {roles}")).await.expect("it adds");
+                    tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+                }
+            });
+            dry_run.join().expect("no panic")
+        });
+        assert!(!said.contains("other data"), "{said}");
+    }
+    wait_for("a dry run that passes", || takeover(&standby, &["--dry-run"]).0);
+
+    let stored = |revision: u64| [&b"authRevision"[..], &revision.to_be_bytes()].concat();
+    alter_database(&mut source, 2, &stored(roles + 1), &stored(roles + 2));
+    let difference = format!("auth revision {} against {}", roles + 1, roles + 2);
+    wait_for("the refusal", || takeover(&standby, &["--dry-run"]).1.contains(&difference));
+}
+
+#[test]
+fn a_source_that_refuses_tls_is_not_taken_for_lost() {
+    let source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
+    let standby = standby_of(&source, 1, &[]);
+    let url = source.endpoints()[0].replace("http:", "https:");
+    let (is_done, said) = takeover(&standby, &["--force", "--source-endpoints", &url]);
+    assert!(!is_done && said.contains("the source runs, but not with these flags") && !writes(&standby), "{said}");
 }
 
 #[test]
