@@ -268,7 +268,10 @@ impl Standby {
         let mut pause = RETRY_PAUSE_MIN;
         let mut watching = Watching::FIRST;
         loop {
-            let interruption = self.run_session(watching, &mut upkeep, demands).await;
+            let Err(interruption) = self.run_session(watching, &mut upkeep, demands).await else {
+                watching = Watching::FIRST;
+                continue;
+            };
             watching = watching.after(&interruption);
             if let Interruption::Stop(why) = &interruption {
                 // If this is lost, the next session finds the same reason.
@@ -286,22 +289,20 @@ impl Standby {
         }
     }
 
+    /// Succeeds only if a session with fragments has caught up.
     async fn run_session(
         &self,
         watching: Watching,
         upkeep: &mut Upkeep,
         demands: &mut mpsc::Receiver<Demand>,
-    ) -> Interruption {
-        let session = match self.connect(watching).await {
-            Ok(session) => session,
-            Err(why) => return Interruption::Retry(why),
-        };
+    ) -> Result<(), Interruption> {
+        let session = self.connect(watching).await?;
         let revision = *session.applied.borrow();
         tracing::info!(source = %session.client.url, revision, "following the source");
         tokio::select! {
             biased;
-            Err(why) = session.copy_revisions() => why,
-            Err(why) = session.probe_lag() => why,
+            Err(why) = session.copy_revisions() => Err(why),
+            result = session.probe_lag() => result,
             never = upkeep.run(&session, demands) => match never {},
         }
     }

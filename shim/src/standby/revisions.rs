@@ -137,12 +137,13 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Asks the source for its revision each second, and notes how long the standby takes to get there.
-    pub(super) async fn probe_lag(&self) -> Result<Infallible, Interruption> {
+    /// Asks the source for its revision each second, and notes how long the standby takes to get there. Returns
+    /// once the watch no longer needs its fragments.
+    pub(super) async fn probe_lag(&self) -> Result<(), Interruption> {
         loop {
             self.catch_up().await?;
             if self.watching.uses_fragments {
-                return Err(Interruption::Retry("the standby has caught up, and reconnects without fragments".into()));
+                return Ok(());
             }
             self.standby.calls.host().sleep(PROBE_INTERVAL).await;
         }
