@@ -214,8 +214,8 @@ excuses! {
     Excuses StoresOfPreviousRelease = "alarms: previous release",
     /// After a rewrite, a file may have data behind a hole, if the running member has written that under the same key.
     Excuses OwnWritesBehindHole = "encryption: writes behind a hole",
-    /// A restore to a time may be refused if the archive does not span that time, if the timestamps around it are out
-    /// of order, or if the next entry lacks a leader's timestamp.
+    /// A restore to a time inside the archive may be refused if the timestamps around it are out of order, or if the
+    /// next entry lacks a leader's timestamp.
     Skips TimeRefused = "archive: refused time",
 
     @retired

@@ -34,10 +34,14 @@ pub(super) fn open(
     Archive::open(objects, history, &Keyring { previous, ..Keyring::default() })
 }
 
+fn spans_time(archive: &Archive<'_>, unix_ms: u64) -> bool {
+    archive.spans().iter().any(|span| (span.bases[0].unix_ms..span.last.unix_ms).contains(&unix_ms))
+}
+
 impl Archived {
     /// Restores what a member reports now, the oldest revision that it has reported, and some earlier times.
     pub(super) fn check_report(
-        &self,
+        &mut self,
         now: Nanos,
         objects: &Store,
         machine: MachineId,
@@ -63,7 +67,9 @@ impl Archived {
         let mut archive = open(&self.lossless, history, 1..=KEYS)?;
         let times = Times::new(history, &self.lossless, &self.uploads);
         for (unix_ms, before) in expected.selected.iter().rev().take(REPEATS) {
-            if let Some(after) = self.check_time(&mut archive, &times, *unix_ms)?
+            let selected = self.check_time(&mut archive, &times, *unix_ms)?;
+            self.excuses.count_if(selected.is_none() && spans_time(&archive, *unix_ms), Excuse::TimeRefused);
+            if let Some(after) = selected
                 && (after < *before || after > *before && !times.has_first_stamp(after, *unix_ms))
             {
                 return Err(finding!("time {unix_ms} has selected revision {before}, and now selects {after}")
@@ -117,7 +123,7 @@ impl Archived {
                 let unix_ms = ArchivePlan::true_unix_ms(now - age);
                 let selected =
                     self.check_time(&mut archive, &Times::new(history, &self.lossless, &self.uploads), unix_ms)?;
-                self.excuses.count_if(selected.is_none(), Excuse::TimeRefused);
+                self.excuses.count_if(selected.is_none() && spans_time(&archive, unix_ms), Excuse::TimeRefused);
                 let lasting = selected.filter(|selected| *selected < last.revision);
                 self.histories.entry(history).or_default().selected.extend(lasting.map(|it| (unix_ms, it)));
             }
@@ -175,7 +181,6 @@ impl Archived {
 
     /// Returns the revision that a time selects, if it selects one.
     fn check_time(&self, archive: &mut Archive<'_>, times: &Times, unix_ms: u64) -> Result<Option<Revision>, Finding> {
-        let is_offered = |span: &Span| (span.bases[0].unix_ms..span.last.unix_ms).contains(&unix_ms);
         match archive.restore(Target::Time(unix_ms)) {
             Ok(view) => {
                 let revision = view.revision();
@@ -187,7 +192,7 @@ impl Archived {
                 })?;
                 self.check_state(&view).map(|()| Some(revision))
             }
-            Err(error) if archive.spans().iter().any(is_offered) && times.is_unambiguous(unix_ms) => {
+            Err(error) if spans_time(archive, unix_ms) && times.is_unambiguous(unix_ms) => {
                 Err(finding!("time {unix_ms} cannot be restored: {error}"))
             }
             Err(_) => Ok(None),
