@@ -7,7 +7,7 @@
 
 use detcd_core::activity::Event;
 use detcd_core::encryption::EncryptionState;
-use detcd_core::state_machine::{ValuesOnDisk, parse_value_file_name, value_file_name};
+use detcd_core::state_machine::{parse_value_file_name, value_file_name};
 use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{DiskAction, Mark, NodeConfig, Note};
 
@@ -26,8 +26,8 @@ const REMOVAL_TICKS: u64 = 10;
 /// The value files of one incarnation of a member.
 #[derive(Debug, Default)]
 pub(super) struct ValueFiles {
-    /// What the store had on disk after the last step.
-    totals: ValuesOnDisk,
+    /// The files to which the store referred after the last step.
+    used: Vec<u64>,
     /// All files to which the store has referred.
     ever_used: SortedSet<u64>,
     /// The files that the newest checkpoint names, once this incarnation has written one, and those of the next.
@@ -137,15 +137,16 @@ impl ValueFiles {
             let file = value_file_name(number);
             return Err(finding!("removes {file}, which its newest checkpoint names").about_file(&file));
         }
-        let totals = step.view.values_on_disk();
-        if std::mem::replace(&mut self.totals, totals).file_bytes == totals.file_bytes || totals.files == 0 {
+        let used = || step.view.value_files().map(|(number, _)| number);
+        if used().eq(self.used.iter().copied()) {
             return Ok(());
         }
-        if step.view.version() < SINCE_VERSION {
+        self.used = used().collect();
+        if !self.used.is_empty() && step.view.version() < SINCE_VERSION {
             return Err(finding!("has value files at cluster version {}", step.view.version()).about_file(".val"));
         }
-        self.ever_used.extend(step.view.value_files().map(|(number, _)| number));
-        let mut names = step.view.value_files().map(|(number, _)| value_file_name(number));
+        self.ever_used.extend(used());
+        let mut names = used().map(value_file_name);
         match names.find(|file| !step.disk.is_durable(file)) {
             Some(file) => Err(finding!("relies on {file}").but(Source::Disk, "it is not durable").about_file(&file)),
             None => Ok(()),
