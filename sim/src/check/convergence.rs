@@ -84,6 +84,8 @@ impl Convergence {
                 let lacking = survey.listed.iter().filter(|machine| had_no_space_for_id(&survey.hosts[**machine]));
                 self.excuses.add(Excuse::DirectoryIdOnFullDisk, lacking.count() as u64);
                 self.excuses.count_if(archive_waits_for_id(survey), Excuse::ArchiveWithoutIncarnationId);
+                let rot = survey.listed.iter().flat_map(|machine| rot_in_used_files(&survey.hosts[*machine]));
+                self.excuses.add(Excuse::RepairedBeforeRestart, rot.filter(|rot| rot.is_excused).count() as u64);
                 self.ending = Some(Ending::Converged);
             }
             return Ok(());
@@ -241,6 +243,31 @@ fn follows(status: &NodeStatus, head: &NodeStatus, had: Option<LogIndex>) -> boo
     has_same_leader && has_applied && is_equal && is_complete
 }
 
+/// A flipped bit in a value file.
+struct Rot {
+    file: u64,
+    is_excused: bool,
+}
+
+/// Returns the flipped bits in the files that a member uses. Those in values that it has compacted do not matter.
+fn rot_in_used_files(host: &HostState<'_>) -> Vec<Rot> {
+    let Some(view) = &host.view else { return Vec::new() };
+    let disk = &host.drive.disk;
+    let mut found = Vec::new();
+    for name in disk.rotten_value_files() {
+        let Some(file) = parse_value_file_name(name) else { continue };
+        if view.value_files().all(|(number, _)| number != file) {
+            continue;
+        }
+        for value in disk.rotten_values_in(name) {
+            if let Some(record) = view.records_from(value.at).next().filter(|record| record.at() == value.at) {
+                found.push(Rot { file, is_excused: value.predates_start && record.value_file() != Some(file) });
+            }
+        }
+    }
+    found
+}
+
 /// Describes what a fault has left wrong with a member that has caught up, if anything.
 fn lasting_damage(host: &HostState<'_>) -> Option<String> {
     let (view, config) = (host.view.as_ref()?, host.config);
@@ -260,14 +287,9 @@ fn lasting_damage(host: &HostState<'_>) -> Option<String> {
     {
         return Some("has not rewritten its files for its encryption key".into());
     }
-    // Damage does not matter in a value that has been compacted since.
-    let is_kept = |at| view.records_from(at).next().is_some_and(|record| record.at() == at);
-    let rotten =
-        host.drive.disk.rotten_value_files().filter(|file| host.drive.disk.rotten_values_in(file).any(is_kept));
-    let mut rotten = rotten.filter_map(|file| parse_value_file_name(file));
     // A slow scrub may not have got there.
     if config.value_scrub_bytes_per_s >= FAST_SCRUB_BYTES_PER_S
-        && let Some(number) = rotten.find(|rotten| view.value_files().any(|(number, _)| number == *rotten))
+        && let Some(Rot { file: number, .. }) = rot_in_used_files(host).into_iter().find(|rot| !rot.is_excused)
         && view.values_on_disk().files <= SCRUBBED_FILES_MAX
     {
         return Some(format!("still uses the damaged file {}", value_file_name(number)));

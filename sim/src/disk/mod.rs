@@ -15,7 +15,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use detcd_core::effect::FileName;
-use detcd_core::state_machine::Position;
 use detcd_core::{DiskAction, DiskError, DiskReply, Listing};
 
 use crate::prng::{nth, permille};
@@ -25,6 +24,7 @@ pub use damage::{Damage, Damaged};
 pub use loss::{Loss, LostChange};
 pub use outcome::{Image, images};
 use rope::Rope;
+use value_faults::RottenValue;
 pub(crate) use value_faults::is_value_file;
 pub(crate) use value_readers::{Reading, ValueReaders};
 pub use wal::WalRecord;
@@ -154,7 +154,7 @@ pub struct Disk {
     /// The names of all value files that a fault has affected.
     unreadable: SortedSet<FileName>,
     /// The values in which a bit has flipped, with their files.
-    rotten_values: Vec<(FileName, Position)>,
+    rotten_values: Vec<RottenValue>,
 }
 
 impl Disk {

@@ -11,14 +11,28 @@ pub(crate) fn is_value_file(file: &str) -> bool {
     file.ends_with(".val") && parse_value_file_name(file).is_some()
 }
 
+/// A value in which a bit has flipped.
+#[derive(Clone, Debug)]
+pub(crate) struct RottenValue {
+    file: FileName,
+    pub at: Position,
+    /// Whether the member has restarted since.
+    pub predates_start: bool,
+}
+
 impl Disk {
     /// Flips a bit of a durable value file, in the value of the version `at`.
     pub(crate) fn rot_value(&mut self, file: &FileName, offset: u64, mask: u8, at: Position) {
         let flipped = self.peek(file, offset, 1)[0] ^ mask;
         self.overwrite(file, offset, Bytes::copy_from_slice(&[flipped]));
         self.rotten.insert(self.names[file]);
-        self.rotten_values.push((file.clone(), at));
+        self.rotten_values.push(RottenValue { file: file.clone(), at, predates_start: false });
         self.note_unreadable(file);
+    }
+
+    /// Notes that the member starts on this disk.
+    pub(crate) fn note_start(&mut self) {
+        self.rotten_values.iter_mut().for_each(|value| value.predates_start = true);
     }
 
     /// Remembers that a fault has made a read of this file fail.
@@ -41,9 +55,9 @@ impl Disk {
         self.unreadable.iter().filter(|file| self.names.get(*file).is_some_and(|inode| self.rotten.contains(inode)))
     }
 
-    /// Returns the versions whose values have a flipped bit in `file`.
-    pub(crate) fn rotten_values_in(&self, file: &str) -> impl Iterator<Item = Position> {
-        self.rotten_values.iter().filter(move |(name, _)| **name == *file).map(|(_, at)| *at)
+    /// Returns the values that have a flipped bit in `file`.
+    pub(crate) fn rotten_values_in(&self, file: &str) -> impl Iterator<Item = &RottenValue> {
+        self.rotten_values.iter().filter(move |value| *value.file == *file)
     }
 
     /// Returns whether the member has left a marker that it needs a value which nobody has any more.

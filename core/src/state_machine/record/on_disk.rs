@@ -57,6 +57,12 @@ impl Record {
         self.location().is_some()
     }
 
+    /// Returns the number of the value's file, if it is on disk.
+    #[doc(hidden)]
+    pub fn value_file(&self) -> Option<u64> {
+        Some(self.location()?.file.number)
+    }
+
     /// Returns this record with its value at `location`.
     pub(crate) fn moved_to(&self, location: Location) -> Record {
         let stored = self.stored_contents();
