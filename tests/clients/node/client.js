@@ -18,8 +18,10 @@ const CANCELLED = 1;
 const DEADLINE_EXCEEDED = 4;
 
 const isSteady = process.argv[2] === "steady";
-const hosts = process.argv.slice(isSteady ? 3 : 2);
-const isSecure = hosts[0].startsWith("https:");
+const endpoints = process.argv.slice(isSteady ? 3 : 2);
+const isSecure = endpoints[0].startsWith("https:");
+// grpc-js sends the host as the TLS server name, and Node.js rejects an IP address there.
+const hosts = isSecure ? endpoints.map((url) => url.replace("127.0.0.1", "localhost")) : endpoints;
 
 function connect(password) {
   const options = { hosts, grpcOptions: { "grpc.max_receive_message_length": 2 * LARGE } };
