@@ -231,7 +231,9 @@ impl Snapshots {
         // Without a reserve, a checkpoint of a state that has shrunk frees the difference.
         let shrunk =
             log.lacks_reserve && stored_bytes(&store.state) < state_bytes / CRAMPED_GROWTH * (CRAMPED_GROWTH - 1);
-        let wanted = raised || grown || since > 0 && (cramped || shrunk || frees_files || !log.writer.has_space());
+        // The state may have grown since the tick that set `frees_files`.
+        let frees_space = || may && frees_files && self.is_checkpoint_worthwhile(ctx, log, store);
+        let wanted = raised || grown || since > 0 && (cramped || shrunk || frees_space() || !log.writer.has_space());
         let rewrites = self.checkpoints.rewrite_at(log).is_some_and(|index| index <= store.applied());
         may && (wanted || rewrites) && log.ticks >= not_before_tick && log.writer.has_space_for(0, Claim::Relief)
     }

@@ -55,7 +55,7 @@ impl Snapshots {
         }
     }
 
-    fn is_checkpoint_worthwhile(&self, ctx: &NodeContext, log: &Log, store: &Store) -> bool {
+    pub(super) fn is_checkpoint_worthwhile(&self, ctx: &NodeContext, log: &Log, store: &Store) -> bool {
         let files = &store.state.as_view().store.mvcc.history.files;
         let newest = &self.checkpoints.newest_extent;
         let unused = newest.value_files.iter().filter(|number| files.get(**number).is_none());
