@@ -260,8 +260,8 @@ fn rot_in_used_files(host: &HostState<'_>) -> Vec<Rot> {
             continue;
         }
         for value in disk.rotten_values_in(name) {
-            if let Some(record) = view.records_from(value.at).next().filter(|record| record.at() == value.at) {
-                found.push(Rot { file, is_excused: value.predates_start && record.value_file() != Some(file) });
+            if let Some(is_repaired) = value.is_repaired_in(view) {
+                found.push(Rot { file, is_excused: is_repaired && value.was_repaired_at_stop });
             }
         }
     }

@@ -53,8 +53,8 @@ excuses! {
     Excuses QuorumLost = "convergence: quorum lost",
     /// A member need not publish a directory ID if it has no ID file, and its own disk has refused an allocation.
     Skips DirectoryIdOnFullDisk = "convergence: full disk",
-    /// A member may keep a file with a flipped bit if that value has been repaired, and the member has restarted since
-    /// the bit flipped. It does not store which files were damaged.
+    /// A member may keep a file with a flipped bit if it has repaired that value, and has restarted since the repair.
+    /// It does not store which files were damaged.
     Excuses RepairedBeforeRestart = "convergence: repaired before a restart",
     /// An initial member that starts late does not count towards a quorum until it is bound or has published itself.
     Excuses LateStarter = "convergence: late starter",

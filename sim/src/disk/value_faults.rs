@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use detcd_core::effect::FileName;
-use detcd_core::state_machine::{Position, parse_value_file_name};
+use detcd_core::state_machine::{Position, StoreView, parse_value_file_name};
 
 use super::Disk;
 
@@ -15,9 +15,17 @@ pub(crate) fn is_value_file(file: &str) -> bool {
 #[derive(Clone, Debug)]
 pub(crate) struct RottenValue {
     file: FileName,
-    pub at: Position,
-    /// Whether the member has restarted since.
-    pub predates_start: bool,
+    at: Position,
+    /// Whether the member had repaired the value when it last stopped.
+    pub was_repaired_at_stop: bool,
+}
+
+impl RottenValue {
+    /// Returns whether the value lies elsewhere than in the damaged file, or `None` if `view` lacks its version.
+    pub(crate) fn is_repaired_in(&self, view: &StoreView) -> Option<bool> {
+        let record = view.records_from(self.at).next().filter(|record| record.at() == self.at)?;
+        Some(record.value_file() != parse_value_file_name(&self.file))
+    }
 }
 
 impl Disk {
@@ -26,13 +34,17 @@ impl Disk {
         let flipped = self.peek(file, offset, 1)[0] ^ mask;
         self.overwrite(file, offset, Bytes::copy_from_slice(&[flipped]));
         self.rotten.insert(self.names[file]);
-        self.rotten_values.push(RottenValue { file: file.clone(), at, predates_start: false });
+        self.rotten_values.push(RottenValue { file: file.clone(), at, was_repaired_at_stop: false });
         self.note_unreadable(file);
     }
 
-    /// Notes that the member starts on this disk.
-    pub(crate) fn note_start(&mut self) {
-        self.rotten_values.iter_mut().for_each(|value| value.predates_start = true);
+    /// Notes which values have been repaired in `view`, the last state of a member that stops.
+    pub(crate) fn note_stop(&mut self, view: &StoreView) {
+        for value in &mut self.rotten_values {
+            if let Some(is_repaired) = value.is_repaired_in(view) {
+                value.was_repaired_at_stop = is_repaired;
+            }
+        }
     }
 
     /// Remembers that a fault has made a read of this file fail.

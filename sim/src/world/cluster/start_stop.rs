@@ -39,7 +39,6 @@ impl World<'_> {
         let value_disk = self.open_value_files(machine);
         let host = &mut self.cluster[machine];
         host.process.boot += 1;
-        host.drive.disk.note_start();
         let draw = self.run.prng.draw(Domain::Node, &[machine.word(), u64::from(host.process.boot), 1]);
         let rate_ppm = host.clock.rate_ppm();
         // The origin of a monotonic clock is arbitrary.

@@ -77,6 +77,9 @@ impl Host {
 
     /// Drops the state of a process that has ended.
     pub fn die(&mut self, now: u64) {
+        if let Some(node) = &self.process.node {
+            self.drive.disk.note_stop(&node.view());
+        }
         self.process.die(now);
         self.wakeups.forget();
         self.service.end();
