@@ -103,7 +103,7 @@ section_mixed() {
     testbed/mixed/run cargo clippy --no-deps -- -D warnings
 }
 
-# Kills, pauses and restarts for a minute under load; the simulator's checkers verify the history.
+# Kills, pauses and restarts during 50,000 writes; the simulator's checkers verify the history.
 section_real() {
     needs_etcd
     DETCD_REAL_CLUSTER=long integration real_cluster::
