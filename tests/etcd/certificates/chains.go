@@ -277,6 +277,12 @@ func subject(d *draft) {
 	name := pick(d, text(0x13, "member"), text(0x14, "member"), text(0x16, "member"), text(0x0c, "Member"),
 		text(0x1e, "\x00m\x00e\x00m\x00b\x00e\x00r"), text(0x13, "a_b"), text(0x13, "*.a&b"), text(0x14, "\xe4"),
 		text(0x0c, "\xe4"), text(0x12, "12 3"), text(0x1c, "\x00\x00\x00m"), text(0x1a, "member"), text(0x0c, ""))
+	if d.sometimes() {
+		// Values that are no strings, valid and malformed.
+		name = pick(d, tlv(1, []byte{0xff}), tlv(1, []byte{1}), integer(-1), text(2, "123456789"), bits([]byte{1}),
+			tlv(3, []byte{1, 1}), text(4, "member"), tlv(5), text(5, "x"), oid("1.2.3"), tlv(6), utc(0),
+			text(0x17, "soon"), seq(text(0x0c, "member")))
+	}
 	cn := attribute(commonName, name)
 	attributes := pick(d, cn, cn, cn, slices.Concat(cn, member), slices.Concat(member, cn), tlv(0x31), nil,
 		slices.Concat(member, attribute("2.5.4.45", bits([]byte{1}))))

@@ -19,7 +19,9 @@ use std::fmt;
 
 pub use self::chain::{Rejection, Role, verify_chain};
 
-use self::der::{CONSTRUCTED, Der, GENERALIZED_TIME, INTEGER, PRIMITIVE, SEQUENCE, SET, UTC_TIME, require};
+use self::der::{
+    BIT_STRING, BOOLEAN, CONSTRUCTED, Der, GENERALIZED_TIME, INTEGER, OID, PRIMITIVE, SEQUENCE, SET, UTC_TIME, require,
+};
 use self::extensions::Extensions;
 pub use self::names::AltNames;
 use self::public_key::{Algorithm, PublicKey};
@@ -145,9 +147,11 @@ impl Name {
         let mut common_name = String::new();
         for set in Der(der).read(SEQUENCE)?.all(|sets| sets.read(SET))? {
             for mut attribute in set.all(|attributes| attributes.read(SEQUENCE))? {
-                let (kind, value) = (attribute.oid()?, read_string(&mut attribute)?);
-                if kind == COMMON_NAME {
-                    common_name = value;
+                let kind = attribute.oid()?;
+                if let Value::Text(text) = Value::read(attribute)?
+                    && kind == COMMON_NAME
+                {
+                    common_name = text;
                 }
             }
         }
@@ -166,26 +170,48 @@ fn printable(text: &str) -> String {
     text.chars().take(256).map(|letter| if letter.is_control() { '?' } else { letter }).collect()
 }
 
-/// Reads one of the string types that Go supports in a distinguished name.
-fn read_string(input: &mut Der<'_>) -> Option<String> {
-    let (tag, Der(bytes)) = input.any()?;
-    let latin_1 = |is_allowed: fn(&u8) -> bool| {
-        bytes.iter().map(|byte| is_allowed(byte).then_some(char::from(*byte))).collect::<Option<String>>()
-    };
-    match tag {
-        // UTF8String, NumericString, PrintableString, T61String, IA5String and BMPString.
-        0x0c => String::from_utf8(bytes.to_vec()).ok(),
-        0x12 => latin_1(|byte| byte.is_ascii_digit() || *byte == b' '),
-        0x13 => latin_1(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)),
-        0x14 => latin_1(|_| true),
-        0x16 => latin_1(u8::is_ascii),
-        0x1e if bytes.len().is_multiple_of(2) => {
-            let units = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).chunks(2);
-            let units = units.map(|unit| u32::from(u16::from_be_bytes([unit[0], unit[1]])));
-            units.map(|unit| char::from_u32(unit).filter(|_| !matches!(unit, 0xfdd0..=0xfdef | 0xfffe..))).collect()
-        }
-        _ => None,
+/// The value of an attribute in a distinguished name.
+enum Value {
+    Text(String),
+    /// Go accepts a value of any other type since 1.27, but never takes it as a Common Name.
+    Other,
+}
+
+impl Value {
+    /// Returns `None` if the value is malformed, and has one of the types that Go decodes.
+    fn read(mut input: Der<'_>) -> Option<Value> {
+        let (tag, Der(bytes)) = { input }.any()?;
+        let latin_1 = |is_allowed: fn(&u8) -> bool| {
+            bytes.iter().map(|byte| is_allowed(byte).then_some(char::from(*byte))).collect::<Option<String>>()
+        };
+        let text = match tag {
+            // UTF8String, NumericString, PrintableString, T61String, IA5String and BMPString.
+            0x0c => String::from_utf8(bytes.to_vec()).ok(),
+            0x12 => latin_1(|byte| byte.is_ascii_digit() || *byte == b' '),
+            0x13 => latin_1(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)),
+            0x14 => latin_1(|_| true),
+            0x16 => latin_1(u8::is_ascii),
+            0x1e => decode_bmp_string(bytes),
+            BOOLEAN => return input.flag().and(Some(Value::Other)),
+            INTEGER => return input.small(INTEGER).and(Some(Value::Other)),
+            BIT_STRING => return input.bits().and(Some(Value::Other)),
+            OID => return input.oid().and(Some(Value::Other)),
+            UTC_TIME | GENERALIZED_TIME => return input.time().and(Some(Value::Other)),
+            _ => return Some(Value::Other),
+        };
+        text.map(Value::Text)
     }
+}
+
+/// Decodes UCS-2, without surrogates and noncharacters.
+fn decode_bmp_string(bytes: &[u8]) -> Option<String> {
+    require(bytes.len().is_multiple_of(2))?;
+    let units = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).chunks(2);
+    let decode = |unit: &[u8]| match u16::from_be_bytes([unit[0], unit[1]]) {
+        0xfdd0..=0xfdef | 0xfffe.. => None,
+        point => char::from_u32(point.into()),
+    };
+    units.map(decode).collect()
 }
 
 /// Returns the serial numbers in a DER certificate revocation list (CRL), or `None` if it is malformed. Like etcd, it
@@ -210,4 +236,29 @@ pub fn revoked_serials(crl: &[u8]) -> Option<Vec<Vec<u8>>> {
         }
         Some(serial.into_iter().skip_while(|digit| *digit == 0).collect())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the Common Name of a distinguished name whose only attribute is a Common Name with this encoded value.
+    fn common_name(value: &[u8]) -> Option<String> {
+        let wrap = |tag, contents: &[u8]| [&[tag, u8::try_from(contents.len()).expect("short")], contents].concat();
+        let attribute = wrap(SEQUENCE, &[&wrap(OID, COMMON_NAME), value].concat());
+        Some(Name::read(&mut Der(&wrap(SEQUENCE, &wrap(SET, &attribute))))?.common_name)
+    }
+
+    #[test]
+    fn a_value_of_another_type_is_accepted_but_names_nobody() {
+        assert_eq!(common_name(b"\x0c\x04root").as_deref(), Some("root"));
+        // A VisibleString, an OCTET STRING and an INTEGER.
+        for value in [b"\x1a\x04root", b"\x04\x04root", b"\x02\x04root"] {
+            assert_eq!(common_name(value).as_deref(), Some(""), "{value:?}");
+        }
+        // A BOOLEAN and a UTCTime.
+        for malformed in [b"\x01\x04root", b"\x17\x04root"] {
+            assert_eq!(common_name(malformed), None, "{malformed:?}");
+        }
+    }
 }
