@@ -176,7 +176,9 @@ fn a_right_history_stays_right_without_witness_or_numbers_and_when_it_is_exporte
         let output = Command::new(env!("CARGO_BIN_EXE_detcd-sim")).args(words.split(' ')).current_dir(&folder).output();
         String::from_utf8(output.expect("it can be run").stdout).expect("text")
     };
-    for seed in 0..crate::sized(1, 3) {
+    let seeds = crate::sized(1, 3);
+    let mut exported = [("porcupine", Origin::Porcupine, 0), ("elle", Origin::Jepsen, 0)];
+    for seed in 0..seeds {
         let whole = said(&format!("record swarm --seed {seed}"));
         for fields in [&[][..], &["header", "create_revision", "mod_revision", "version"]] {
             let lines = whole.lines().filter(|line| !line.contains(r#""event":"revision""#)).map(|line| {
@@ -188,12 +190,17 @@ fn a_right_history_stays_right_without_witness_or_numbers_and_when_it_is_exporte
             assert!(checked.exit_status() == 0 && checked.by_key.is_some(), "seed {seed}: {checked}");
         }
         std::fs::write(folder.path().join("h"), whole).expect("written");
-        for (tool, origin) in [("porcupine", Origin::Porcupine), ("elle", Origin::Jepsen)] {
-            let checked = check_from(origin, said(&format!("export {tool} h")).as_bytes(), None).expect("it is EDN");
-            assert!(checked.exit_status() == 0 && checked.acknowledged > 100, "seed {seed}, {tool}: {checked}");
+        for (tool, origin, acknowledged) in &mut exported {
+            let checked = check_from(*origin, said(&format!("export {tool} h")).as_bytes(), None).expect("it is EDN");
+            assert!(checked.exit_status() == 0 && checked.acknowledged > 0, "seed {seed}, {tool}: {checked}");
+            *acknowledged += checked.acknowledged;
         }
         let trace: Value = serde_json::from_str(&said("export perfetto h")).expect("JSON");
         let begun = trace["traceEvents"].as_array().into_iter().flatten().filter(|event| event["ph"] == "B").count();
         assert!(said("check h").starts_with(&format!("ok: {begun} operations")));
+    }
+    // A single run of the swarm may be short.
+    for (tool, _, acknowledged) in exported {
+        assert!(acknowledged > 100 * seeds, "{tool}: only {acknowledged} acknowledged operations");
     }
 }
