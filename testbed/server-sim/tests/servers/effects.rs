@@ -103,7 +103,12 @@ fn felt(kind: FaultKind, is_inert: bool) -> String {
     let duration = if kind.is_instant() { "" } else { ", duration_ms = 3_000" };
     // Members look each other up when they start.
     let is_at_start = matches!(kind, SlowDns | WrongDns);
-    let at_ms = if is_at_start { 0 } else { 1_000 };
+    let at_ms = match kind {
+        _ if is_at_start => "0",
+        // A single transfer may delay no call enough to count.
+        LeaderChange => "[1_000, 2_000, 3_000, 4_000]",
+        _ => "1_000",
+    };
     let warmup_ms = if is_at_start { 0 } else { 2_000 };
     let nodes = if matches!(kind, Ring | Bridge) { 5 } else { 3 };
     // Between neighbours, a leadership transfer is over before anybody notices.
