@@ -23,6 +23,8 @@ STAGES = {"queue", "leader", "replication", "read-index", "apply", "read", "send
 OMITTED_ATTRIBUTES = {"server.address", "server.port"}
 # They name a process, not a kind of event.
 IDENTIFIERS = {"server_id", "Local", "Remote", "To", "From", "le"}
+# etcd counts these entries, which no client has sent, as requests.
+INTERNAL_REQUESTS = {"ClusterMemberAttrSet", "ClusterVersionSet"}
 PROFILES = 20
 PROFILE_MIB = 256
 
@@ -70,16 +72,19 @@ def compare_spans(detcd, etcd, client, folder):
     print(f"{len(theirs)} kinds of spans equal etcd's, and each call's is the child of the client's")
 
 
-def scrape(cluster):
-    with cluster.open(cluster.urls[0], "/metrics") as response:
+def scrape(cluster, url):
+    with cluster.open(url, "/metrics") as response:
         samples = re.findall(r"(?m)^(\w+)(?:\{(.*)\})? (\S+)$", response.read().decode())
     return [(name, dict(re.findall(r'(\w+)="(.*?)"', labels)), float(value)) for name, labels, value in samples]
 
 
-def exercised_series(program, folder):
+def exercised_series(program, folder, role):
     """Returns the label values that have counted something, and the names whose values have fractions."""
     with Cluster(program, folder, 3, ["--metrics=extensive", "--bcrypt-cost=4"]) as cluster:
         cluster.start()
+        is_leader = role == "leader"
+        url = next(url for url in cluster.urls if cluster.metric(url, "etcd_server_is_leader") == is_leader)
+        member = cluster.call("maintenance/status", {}, url)["header"]["member_id"]
         key = {"key": encode("k")}
         for call, body in [
             ("kv/put", key),
@@ -98,15 +103,16 @@ def exercised_series(program, folder):
             ("maintenance/alarm", {"action": "DEACTIVATE", "alarm": "NOSPACE", "memberID": 1}),
             ("maintenance/hashkv", {}),
             ("cluster/member/promote", {"ID": 1}),
+            ("cluster/member/promote", {"ID": member}),
             ("auth/user/add", {"name": "u", "password": "p"}),
             ("auth/role/add", {"name": "r"}),
             ("auth/user/grant", {"user": "u", "role": "r"}),
         ]:
             with contextlib.suppress(OSError):
-                cluster.call(call, body, cluster.urls[0])
+                cluster.call(call, body, url)
         for path in ["/livez", "/readyz", "/health"]:
-            cluster.open(cluster.urls[0], path).close()
-        samples = [sample for sample in scrape(cluster) if not sample[0].endswith("_bucket")]
+            cluster.open(url, path).close()
+        samples = [sample for sample in scrape(cluster, url) if not sample[0].endswith("_bucket")]
     series = {
         (name, tuple(sorted(pair for pair in labels.items() if pair[0] not in IDENTIFIERS)))
         for name, labels, value in samples
@@ -115,16 +121,15 @@ def exercised_series(program, folder):
     return series, {name for name, _, value in samples if value % 1}, {name for name, _, value in samples if value}
 
 
-def compare_metrics(detcd, etcd, folder):
-    ours, our_fractions, our_names = exercised_series(detcd, folder / "counted-detcd")
-    theirs, their_fractions, _ = exercised_series(etcd, folder / "counted-etcd")
-    # detcd has no entry by which etcd's members publish their attributes.
-    internal = {(name, labels) for name, labels in theirs if "ClusterMemberAttrSet" in dict(labels).values()}
+def compare_metrics(detcd, etcd, folder, role):
+    ours, our_fractions, our_names = exercised_series(detcd, folder / f"detcd-{role}", role)
+    theirs, their_fractions, _ = exercised_series(etcd, folder / f"etcd-{role}", role)
+    internal = {(name, labels) for name, labels in theirs if INTERNAL_REQUESTS & set(dict(labels).values())}
     missing = sorted(series for series in theirs - ours - internal if series[0] in our_names)
     # Linux reports the time of its boot in whole seconds, so etcd's fraction is no more exact.
     whole = sorted(their_fractions & our_names - our_fractions - {"process_start_time_seconds"})
     assert not missing and not whole, f"labels that only etcd has: {missing}; without fractions: {whole}"
-    print(f"{len(ours & theirs)} series have etcd's label values and resolution")
+    print(f"{len(ours & theirs)} series of a {role} have etcd's label values and resolution")
 
 
 def profile_under_load(detcd, load, folder):
@@ -239,7 +244,7 @@ def leak_connections(cluster):
 
 def explain_leak(detcd, folder, name, leak, tls=None):
     def memory():
-        samples = scrape(cluster)
+        samples = scrape(cluster, cluster.urls[0])
         return [sum(it[2] for it in samples if it[0] == f"detcd_memory_{kind}_bytes") for kind in ("used", "part")]
 
     def share():
@@ -261,7 +266,8 @@ def main():
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         compare_spans(detcd, etcd, client, folder)
-        compare_metrics(detcd, etcd, folder)
+        for role in ["leader", "follower"]:
+            compare_metrics(detcd, etcd, folder, role)
         profile_under_load(detcd, load, folder)
         profile_memory(detcd, folder)
         explain_leak(detcd, folder, "watchers", lambda cluster: leak_watchers(cluster, 500))

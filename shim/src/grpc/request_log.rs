@@ -237,7 +237,7 @@ impl Observed<'_> {
             }
             Some(Err(why)) => {
                 if name == "member_promote" {
-                    stats.requests.learner_promote_failures.with_label_values(&[why.message()]).inc();
+                    stats.requests.count_failed_promotion(why);
                 }
                 line.log_rejection(why);
             }

@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use detcd_core::api::Status;
 use prometheus::{Counter, CounterVec, Histogram, HistogramVec, IntCounter, IntCounterVec, Opts};
 
 use super::{ApplyMetrics, Metrics, add, counter, counters, histogram, histograms};
@@ -93,6 +94,20 @@ impl RequestMetrics {
     pub fn histograms(&self, names: &[&str]) -> Vec<Histogram> {
         let wanted = TYPES.iter().zip(&self.by_type).filter(|((name, _), _)| names.contains(name));
         wanted.flat_map(|(_, outcomes)| outcomes).filter_map(OnceLock::get).cloned().collect()
+    }
+
+    /// Counts a failed `MemberPromote`. etcd's label is its internal error, which may differ from the client's.
+    pub fn count_failed_promotion(&self, status: Status) {
+        let reason = match status {
+            Status::MemberNotFound => "membership: ID not found",
+            Status::MemberNotLearner => "membership: can only promote a learner member",
+            Status::UserEmpty => "auth: user name is empty",
+            Status::UserNotFound => "auth: user not found",
+            Status::InvalidAuthToken => "auth: invalid auth token",
+            Status::PermissionDenied => "auth: permission denied",
+            other => other.message(),
+        };
+        self.learner_promote_failures.with_label_values(&[reason]).inc();
     }
 
     /// Adds the stages of a request to their totals.
