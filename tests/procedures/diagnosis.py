@@ -155,7 +155,7 @@ def profile_under_load(detcd, load, folder):
     assert "store" in run("go", "tool", "pprof", "-top", "-nodefraction=0", folder / "heap")
     stacks = run("go", "tool", "pprof", "-traces", *folder.glob("*.pprof")).split("-+-")[1:-1]
     whole = [stack for stack in stacks if "thread_start" in stack or "lang_start" in stack]
-    assert len(whole) >= 0.95 * len(stacks) and any("Node::step" in stack for stack in whole)
+    assert len(whole) >= 0.95 * len(stacks) and any("Node>::step" in stack for stack in whole)
     print(f"{PROFILES} profiles under load caused no error or election; {len(whole)} of {len(stacks)} stacks are whole")
 
 
