@@ -27,7 +27,8 @@ SAMPLE_INTERVAL_S = 0.005
 TOMBSTONE_BYTES = 43 * 1.25 + 112
 UNRESERVED_SHARE = 0.05
 ALL_KEYS = {"key": encode("/kubeload/"), "range_end": encode("/kubeload0")}
-FLAGS = ["--quota-backend-bytes=100000000000"]
+# If large values moved to disk, the store would take far less than its share of the limit.
+FLAGS = ["--quota-backend-bytes=100000000000", "--value-memory-bytes=-1"]
 
 
 @dataclass

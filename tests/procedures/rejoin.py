@@ -22,6 +22,8 @@ PUTS_PER_TXN = 100
 MISSED_TXNS = 40
 PAUSE_S = 0.002
 PUTS_PER_COMPACTION = 500
+# If the values moved to disk, the store would never reach its share of the limit.
+FLAGS = ["--quota-backend-bytes=100000000000", "--value-memory-bytes=-1"]
 
 
 def set_limit(path: Path, limit_bytes: int) -> None:
@@ -66,6 +68,7 @@ def rejoin(cluster: Cluster, cgroups: list[Path], limit_bytes: int) -> None:
     url, follower = cluster.urls[number], cluster.members[number]
     prefixes = 0
     while anonymous_bytes(follower) < USED_SHARE * limit_bytes:
+        assert prefixes * PUTS_PER_TXN * VALUE_BYTES < limit_bytes, "the store is not in memory"
         put_many(cluster, leader, prefixes)
         prefixes += 1
     # The leader uses more, because it has decoded the requests. The sizing rule applies to it as well.
@@ -113,7 +116,7 @@ def rejoin(cluster: Cluster, cgroups: list[Path], limit_bytes: int) -> None:
 def main(detcd: Path, limit_bytes: int) -> None:
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         cgroups = [stack.enter_context(cgroup(f"m{number}", limit_bytes)) for number in range(3)]
-        cluster = stack.enter_context(Cluster(detcd, Path(folder), 3, ["--quota-backend-bytes=100000000000"]))
+        cluster = stack.enter_context(Cluster(detcd, Path(folder), 3, FLAGS))
         for member, path in zip(cluster.members, cgroups):
             member.command[:0] = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', str(path / "cgroup.procs")]
         rejoin(cluster.start(), cgroups, limit_bytes)
