@@ -189,7 +189,8 @@ impl Convergence {
                 let is_lost = |voter: &&pb::Member| {
                     let host = self.host_of(survey, voter);
                     // A member that binds directories ignores a candidate from before the incarnation ID.
-                    let ignores = view.founding() == 0 && host.view.as_ref().is_some_and(|it| it.binds());
+                    let has_id = host.view.as_ref().is_some_and(|it| it.binds() && it.founding() != 0);
+                    let ignores = view.founding() == 0 && has_id;
                     is_damaged(host)
                         || ignores
                         || view.binds() && view.directory_of(NodeId(voter.id)) != host.drive.disk.directory_id()
