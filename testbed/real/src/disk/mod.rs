@@ -1,6 +1,8 @@
 //! A member's disk, whose latency and faults are those of the simulator's [`Drive`]. A FUSE file system in front of the
 //! data directory asks it before each write and fsync, so this works for any process.
 
+#![cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only the FUSE file system asks the disk"))]
+
 #[cfg(target_os = "linux")]
 mod files;
 
