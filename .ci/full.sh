@@ -1,10 +1,10 @@
 # The sections that only `.ci/run full` runs. Sourced by .ci/run.
 
-# The released mains from which `upgrade` starts: the last one, and the newest of cluster versions 1, 4 and 5. Only an
-# older cluster version can be held and finalized.
+# The released mains from which `upgrade` starts: the last one, and the newest of cluster versions 1, 4, 5 and 6. Only
+# an older cluster version can be held and finalized.
 released=$(cat testbed/mixed/previous)
 older="7734d587b4784d24a1f6df5f57977fe5b81a3820 404a566028d6cb6fc24a8fc3fc486540e1240f4b
-    9ffab7dabaabdd5c32735f3ed41b85102251c492"
+    9ffab7dabaabdd5c32735f3ed41b85102251c492 569bb5ec6bb90f683d4c5694eb9d1440a3d98352"
 
 # All planted bugs of the core level compile, and change no digest unless they are selected. Two are found and shrunk,
 # and the report of one is checked in a browser. `cargo zoo` hunts all.

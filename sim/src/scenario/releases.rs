@@ -12,7 +12,7 @@ section! {
         /// Out of 1,000 machines, how many have the previous release when their member first starts.
         previous_permille: Span = Span::new(600, 1_000), 0..=1_000;
         /// The newest cluster version that the previous release announces. A run with users takes at least 4.
-        previous_version: Span = Span::new(2, 6), 2..=6;
+        previous_version: Span = Span::new(2, 7), 2..=7;
         /// Out of 1,000 restarts of a member of the previous release, how many upgrade it.
         upgrade_permille: Span = Span::new(300, 1_000), 0..=1_000;
         /// Out of 1,000 restarts of a member of the current release, how many roll it back. If the cluster version is

@@ -51,8 +51,8 @@ macro_rules! convert {
 
 /// Implements the conversion of a struct, field by field.
 macro_rules! convert_fields {
-    ($from:ident -> $to:ident, $($path:ident)::+ { $($field:ident),+ } $(or $rest:expr)?) => {
-        convert!($from -> $to, $($path)::+, |From { $($field),+ }| To { $($field: $field.convert(),)+ $(..$rest)? });
+    ($from:ident -> $to:ident, $($path:ident)::+ { $($field:ident),+ }) => {
+        convert!($from -> $to, $($path)::+, |From { $($field),+ }| To { $($field: $field.convert()),+ });
     };
 }
 
@@ -150,8 +150,8 @@ convert_variants!(previous -> today, log::EntryKind: Normal, ConfChange, ConfCha
 convert_fields!(previous -> today, log::ConfState { voters, learners, voters_outgoing, learners_next, auto_leave });
 convert_fields!(previous -> today, NodeStatus {
     phase, member, role, term, leader, commit, applied, last, durable, state, unheard, version, readiness, members,
-    is_disk_full, encryption, standing
-} or today::NodeStatus::of_phase(today::Phase::Halted));
+    is_disk_full, encryption, standing, diverged_peer, is_stranded
+});
 convert!(previous -> today, encryption::EncryptionStatus, |status| {
     assert_eq!(status, From::default(), "members have no keys with mixed versions");
     To::default()

@@ -3,6 +3,7 @@
 mod convert;
 mod mirror;
 mod node;
+mod value_files;
 
 use detcd_scenarios::extension::Extension;
 use detcd_sim::record::Sink;

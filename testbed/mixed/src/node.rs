@@ -1,6 +1,7 @@
 //! The previous release's node, behind the interface that the simulator drives.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use detcd_core::effect::HashWork;
 use detcd_core::types::HashId;
@@ -9,6 +10,7 @@ use detcd_sim::release::Core;
 
 use crate::convert::Convert;
 use crate::mirror::Mirror;
+use crate::value_files::Adapter;
 
 struct PreviousNode {
     node: previous::Node,
@@ -23,9 +25,14 @@ struct PreviousNode {
 
 /// Opens a node of the previous release.
 pub(crate) fn open(config: NodeConfig, listing: Listing, now: Instant, out: &mut Outputs) -> Box<dyn Core> {
+    let value_disk = config.value_disk.clone();
     // Recordings store the configuration as JSON, so its field names are stable. Unknown ones are ignored.
     let json = serde_json::to_value(NodeConfig { notes_entries: true, ..config }).expect("a configuration is JSON");
-    let config = serde_json::from_value(json).expect("today's configuration has all fields of the previous one");
+    let mut config: previous::NodeConfig =
+        serde_json::from_value(json).expect("today's configuration has all fields of the previous one");
+    if let Some(disk) = value_disk {
+        config.value_disk = Some(Arc::new(Adapter(disk)));
+    }
     let mut outputs = previous::Outputs::default();
     let node = previous::Node::open(config, previous::Listing { files: listing.files }, now.convert(), &mut outputs);
     let mut node = PreviousNode {

@@ -112,8 +112,10 @@ impl World<'_> {
                 view: &node.view(),
             }));
         }
+        // The adapter of another release executes that release's reads within the step.
+        let values = if node.current().is_some() { host.values.as_deref() } else { None };
         let step = AssertUnwindSafe(|| node.step(local, input, &mut out));
-        match without_reads(host.values.as_deref(), || catch_unwind(step)) {
+        match without_reads(values, || catch_unwind(step)) {
             Ok(()) => self.stepped(machine, &mut out),
             Err(payload) => self.run.report_panic(machine, Task::Step, &*payload),
         }
