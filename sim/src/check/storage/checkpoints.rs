@@ -15,13 +15,9 @@ use crate::check::encryption::has_encrypted_files;
 use crate::check::{Finding, Source};
 use crate::disk::{Disk, is_value_file};
 use crate::observe::StepEnd;
-use crate::sorted::SortedMap;
 
 /// The size that an entry counts for in addition to its data.
 const ENTRY_FLAT_BYTES: u64 = 64;
-
-/// The number of checkpointed states that are remembered.
-const STATES_MAX: usize = 256;
 
 /// The state in a checkpoint.
 #[derive(Clone, Copy, Debug)]
@@ -35,36 +31,17 @@ impl State {
     fn of(view: &StoreView) -> State {
         State { index: view.applied(), bytes: state_bytes(view), version: view.version() }
     }
-}
 
-/// The newest states that any member has checkpointed or sent, and from which a member may therefore restart.
-/// `None` stands for one that a member had compressed or moved to value files, so its size differs between members.
-#[derive(Debug, Default)]
-pub(super) struct States(SortedMap<LogIndex, Option<State>>);
-
-impl States {
-    /// Returns the state at `index` from which a member has restarted, if it is known.
-    fn recovered(&self, (config, keyring): (&NodeConfig, &Keyring), index: LogIndex, disk: &Disk) -> Option<State> {
+    /// Loads the checkpoint at `index` from which a member has restarted, unless the member has value files.
+    fn recovered((config, keyring): (&NodeConfig, &Keyring), index: LogIndex, disk: &Disk) -> Option<State> {
         // Recovery may have moved values to disk, and the size of the state depends on how many.
         if disk.files().any(is_value_file) {
             return None;
         }
-        self.0.get(&index)?.or_else(|| {
-            let file = disk.files().find(|file| parse_checkpoint_name(file).is_some_and(|(_, at)| at == index))?;
-            let mut loader = CheckpointLoader::new(SnapshotLoader::for_member(config), keyring);
-            loader.feed(&disk.peek(file, 0, disk.size_of(file)?)).ok()?;
-            Some(State::of(&loader.finish().ok()?.1.view()))
-        })
-    }
-
-    pub(super) fn remember(&mut self, view: &StoreView) {
-        let state = self.0.entry(view.applied()).or_insert(Some(State::of(view)));
-        if view.has_value_files() || view.stored_bytes() != view.logical_bytes().0.unsigned_abs() {
-            *state = None;
-        }
-        if self.0.len() > STATES_MAX {
-            self.0.pop_first();
-        }
+        let file = disk.files().find(|file| parse_checkpoint_name(file).is_some_and(|(_, at)| at == index))?;
+        let mut loader = CheckpointLoader::new(SnapshotLoader::for_member(config), keyring);
+        loader.feed(&disk.peek(file, 0, disk.size_of(file)?)).ok()?;
+        Some(State::of(&loader.finish().ok()?.1.view()))
     }
 }
 
@@ -94,16 +71,11 @@ pub(super) struct Checkpoints {
 
 impl Checkpoints {
     /// Starts with the first step of a member that has recovered.
-    pub(super) fn new(
-        config: (&NodeConfig, &Keyring),
-        replayed: Replayed,
-        step: &StepEnd<'_>,
-        states: &States,
-    ) -> Checkpoints {
+    pub(super) fn new(config: (&NodeConfig, &Keyring), replayed: Replayed, step: &StepEnd<'_>) -> Checkpoints {
         let (index, log_bytes) = (replayed.after, replayed.bytes + replayed.entries * ENTRY_FLAT_BYTES);
         let is_first = !step.disk.files().any(is_checkpoint);
         let empty = State { index, bytes: 0, version: step.view.version() };
-        let newest = if is_first { Some(empty) } else { states.recovered(config, index, step.disk) };
+        let newest = if is_first { Some(empty) } else { State::recovered(config, index, step.disk) };
         // A member whose key is blocked writes plaintext, and finishes a decryption that began before the restart.
         let may_rewrite = step.status.encryption.state == EncryptionState::Blocked && has_encrypted_files(step.disk);
         Checkpoints {

@@ -26,7 +26,7 @@ use detcd_core::types::{LogIndex, Term};
 use detcd_core::{DiskAction, Instant, Mark, NodeConfig, Note, Phase, StoreView};
 use raft::eraftpb::MessageType;
 
-use self::checkpoints::{Checkpoints, Replayed, States};
+use self::checkpoints::{Checkpoints, Replayed};
 use self::compression::Compression;
 use self::files::Files;
 use self::memory::{FaultyRead, Memory};
@@ -139,7 +139,7 @@ impl Running {
         self.full_until = Some(self.ticks + RECOVERY_TICKS);
     }
 
-    fn step_ended(&mut self, step: &StepEnd<'_>, sizes: &EntrySizes, states: &mut States) -> Result<(), Finding> {
+    fn step_ended(&mut self, step: &StepEnd<'_>, sizes: &EntrySizes) -> Result<(), Finding> {
         if self.next_tick.is_none() {
             let start = step.notes.iter().find_map(|note| match note {
                 Note::Configured { index, .. } => Some(*index),
@@ -147,8 +147,8 @@ impl Running {
             });
             let start = start.unwrap_or(step.log_base);
             let replayed = self.replayed.unwrap_or(Replayed { after: start, entries: 0, bytes: 0 });
-            (self.checkpoints, self.memory) =
-                (Checkpoints::new((&self.config, &self.keyring), replayed, step, states), Memory::new(start));
+            self.checkpoints = Checkpoints::new((&self.config, &self.keyring), replayed, step);
+            self.memory = Memory::new(start);
         }
         if self.next_tick.is_none_or(|at| step.now >= at) {
             (self.ticks, self.next_tick) = (self.ticks + 1, Some(step.now + self.config.heartbeat_interval));
@@ -158,7 +158,6 @@ impl Running {
             match event {
                 Event::SnapshotFetchStarted { .. } => self.receiving += 1,
                 Event::SnapshotFetchAbandoned => self.receiving = self.receiving.saturating_sub(1),
-                Event::SnapshotSendStarted { .. } => states.remember(step.view),
                 _ => {}
             }
         }
@@ -169,7 +168,7 @@ impl Running {
         }
         for note in step.notes {
             self.is_checked = false;
-            self.take_note(note, step, sizes, states)?;
+            self.take_note(note, step, sizes)?;
         }
         self.files.check_reserve_changes(&self.config, step.view, self.full_until.is_some())?;
         self.compression.step_ended(&self.config, step)?;
@@ -178,13 +177,7 @@ impl Running {
         self.memory.step_ended(&self.config, step)
     }
 
-    fn take_note(
-        &mut self,
-        note: &Note,
-        step: &StepEnd<'_>,
-        sizes: &EntrySizes,
-        states: &mut States,
-    ) -> Result<(), Finding> {
+    fn take_note(&mut self, note: &Note, step: &StepEnd<'_>, sizes: &EntrySizes) -> Result<(), Finding> {
         match *note {
             Note::Applied { index, term, .. } => {
                 let bytes = sizes.get(index, term).ok_or_else(|| {
@@ -200,7 +193,6 @@ impl Running {
                 self.checkpoints.installed(step.view);
             }
             Note::Mark(text) if text == Mark::CheckpointBegun.text() => {
-                states.remember(step.view);
                 let has_removed = self.value_files.removed_at_tick.is_some_and(|tick| self.ticks <= tick + 2);
                 let is_excused = self.value_files.begins_after_damage(step)
                     || self.full_until.is_some()
@@ -242,7 +234,6 @@ impl Running {
 pub struct Storage {
     members: PerMachine<Incarnation>,
     sizes: EntrySizes,
-    states: States,
     excuses: Excuses,
 }
 
@@ -250,7 +241,7 @@ impl Storage {
     /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Storage {
         let members = PerMachine::new(config.members.count(), |_| Incarnation::default());
-        Storage { members, sizes: EntrySizes::default(), states: States::default(), excuses: Excuses::default() }
+        Storage { members, sizes: EntrySizes::default(), excuses: Excuses::default() }
     }
 
     fn issued(&mut self, machine: MachineId, op: u64, action: &DiskAction, disk: &Disk) -> Result<(), Finding> {
@@ -302,7 +293,7 @@ impl Storage {
         if step.status.is_disk_full && !member.was_refused {
             return Err(finding!("reports a full disk").but(Source::Disk, "no allocation has failed"));
         }
-        running.step_ended(step, &self.sizes, &mut self.states)?;
+        running.step_ended(step, &self.sizes)?;
         self.excuses.count_if(std::mem::take(&mut running.memory.has_given_up), Excuse::TransferNearAlarm);
         running.memory.faulty_read = None;
         self.excuses.count_if(std::mem::take(&mut running.memory.has_met_damage), Excuse::TransferOfDamagedValue);
