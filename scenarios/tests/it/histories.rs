@@ -189,10 +189,13 @@ fn a_right_history_stays_right_without_witness_or_numbers_and_when_it_is_exporte
             let checked = check_history(lines.collect::<String>().as_bytes()).expect("it can be read");
             assert!(checked.exit_status() == 0 && checked.by_key.is_some(), "seed {seed}: {checked}");
         }
+        let recorded = check_history(whole.as_bytes()).expect("it can be read").acknowledged;
         std::fs::write(folder.path().join("h"), whole).expect("written");
         for (tool, origin, acknowledged) in &mut exported {
             let checked = check_from(*origin, said(&format!("export {tool} h")).as_bytes(), None).expect("it is EDN");
-            assert!(checked.exit_status() == 0 && checked.acknowledged > 0, "seed {seed}, {tool}: {checked}");
+            assert_eq!(checked.exit_status(), 0, "seed {seed}, {tool}: {checked}");
+            // An export omits the operations that its format cannot express.
+            assert!(checked.acknowledged > recorded / 10, "seed {seed}, {tool}: {checked}, but {recorded} recorded");
             *acknowledged += checked.acknowledged;
         }
         let trace: Value = serde_json::from_str(&said("export perfetto h")).expect("JSON");
