@@ -60,17 +60,21 @@ fn add_flags(cluster: &mut Cluster, flags: &[&str]) {
     cluster.set_arguments(0, arguments);
 }
 
+/// Returns the member's checkpoints or value files.
+fn snap_files(cluster: &Cluster, member: usize, extension: &str) -> Vec<PathBuf> {
+    let files = cluster.members()[member].data_dir().join("member/snap").read_dir().expect("a directory");
+    let paths = files.map(|file| file.expect("an entry").path());
+    paths.filter(|path| path.extension().is_some_and(|it| it == extension)).collect()
+}
+
 /// Flips a bit in the value of one of the first keys, and returns the file that has it.
 fn damage(cluster: &Cluster, member: usize, number: usize) -> PathBuf {
     let value = value(number);
     let offset = "detcdva1".len() + number * VALUE_BYTES;
-    let files = cluster.members()[member].data_dir().join("member/snap").read_dir().expect("a directory");
-    let paths = files.map(|file| file.expect("an entry").path());
     let has_value = |path: &PathBuf| {
-        path.extension().is_some_and(|it| it == "val")
-            && std::fs::read(path).is_ok_and(|bytes| bytes.get(offset..).is_some_and(|it| it.starts_with(&value)))
+        std::fs::read(path).is_ok_and(|bytes| bytes.get(offset..).is_some_and(|it| it.starts_with(&value)))
     };
-    let path = paths.filter(has_value).max().expect("a file has the value");
+    let path = snap_files(cluster, member, "val").into_iter().filter(has_value).max().expect("a file has the value");
     let file = std::fs::File::options().write(true).open(&path).expect("the file exists");
     file.write_all_at(&[value[0] ^ 1], offset as u64).expect("it is writable");
     path
@@ -88,10 +92,14 @@ fn lists_all(cluster: &Cluster, member: usize) -> bool {
 fn stop_with_damage(cluster: &mut Cluster) -> PathBuf {
     let file = damage(cluster, 0, 5);
     assert!(!lists_all(cluster, 0));
-    wait_for("a checkpoint after the damage", || {
-        let log = cluster.members()[0].log();
-        log.split_once("found a damaged value").is_some_and(|(_, later)| later.contains("saved snapshot to disk"))
-    });
+    wait_for("the report of the damage", || cluster.members()[0].log().contains("found a damaged value"));
+    // The log line of a checkpoint is rate-limited. The former checkpoint is removed once the new one is durable.
+    let has_value_files =
+        |path: &PathBuf| std::fs::read(path).is_ok_and(|bytes| bytes.array_windows().any(|it| it == b"detcdck9"));
+    wait_for(
+        "a checkpoint after the damage",
+        || matches!(&snap_files(cluster, 0, "ckpt")[..], [only] if has_value_files(only)),
+    );
     cluster.terminate(0).expect("it stops");
     file
 }
