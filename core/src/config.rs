@@ -60,7 +60,7 @@ pub const REVISIONS_EVERY: Duration = Duration::from_secs(300);
 
 /// The newest cluster version that this build supports. A cluster runs at a version that all its members support, and
 /// does not propose, send or write anything from a later version.
-pub const CLUSTER_VERSION: u64 = 7;
+pub const CLUSTER_VERSION: u64 = 8;
 
 /// detcd's own version. It is spelled out because responses contain it, so it belongs to the digest of the sources.
 pub const RELEASE: &str = "0.6.0";
@@ -73,6 +73,9 @@ pub const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
 
 /// The first cluster version whose checkpoints and snapshots may have compressed values.
 const COMPRESSION_SINCE: u64 = 5;
+
+/// The first cluster version whose checkpoints and snapshots say how their last terms began.
+pub(crate) const TERM_STARTS_SINCE: u64 = 8;
 
 /// The first cluster version that has a cluster incarnation ID.
 pub(crate) const INCARNATION_ID_SINCE: u64 = 2;
@@ -201,6 +204,9 @@ pub struct NodeConfig {
     /// The approximate size of a value file. A member holds up to four in memory while it writes and collects them.
     #[serde(default = "value_file_bytes")]
     pub value_file_bytes: u64,
+    /// How long a sole member keeps a value file that it no longer needs, because its directory may be being copied.
+    #[serde(default = "value_file_grace_ms")]
+    pub value_file_grace_ms: u64,
     /// The rate at which the scrub reads value files.
     #[serde(default = "value_scrub_bytes_per_s")]
     pub value_scrub_bytes_per_s: u64,
@@ -320,6 +326,11 @@ fn value_file_bytes() -> u64 {
     32 << 20
 }
 
+/// Returns the default of [`NodeConfig::value_file_grace_ms`].
+fn value_file_grace_ms() -> u64 {
+    600_000
+}
+
 /// Returns the default of [`NodeConfig::value_scrub_bytes_per_s`]. A pass over 30 GB takes eight hours.
 fn value_scrub_bytes_per_s() -> u64 {
     1 << 20
@@ -393,6 +404,7 @@ impl NodeConfig {
             value_budget_bytes: None,
             value_file_value_bytes_min: value_file_value_bytes_min(),
             value_file_bytes: value_file_bytes(),
+            value_file_grace_ms: value_file_grace_ms(),
             value_scrub_bytes_per_s: value_scrub_bytes_per_s(),
             value_disk: None,
             background_threads: 0,

@@ -31,6 +31,8 @@ mod contract;
 pub mod digest;
 #[doc(hidden)]
 pub mod disk_queue;
+#[doc(hidden)]
+pub mod dispute;
 pub mod effect;
 pub mod encryption;
 mod fields;
@@ -68,6 +70,7 @@ pub mod standby;
 pub mod start;
 #[doc(hidden)]
 pub mod state_machine;
+mod term_starts;
 #[doc(hidden)]
 pub mod testing;
 pub mod time;

@@ -11,6 +11,7 @@ use crate::input::Listing;
 use crate::log::SnapshotMeta;
 use crate::snapshot::{CheckpointLoader, SnapshotError, SnapshotLoader, check_cluster, parse_checkpoint_name};
 use crate::state_machine::{Command, Compressor, StateMachine, StoreView};
+use crate::term_starts::TermStarts;
 use crate::types::{ClusterId, LogIndex, NodeId, Revision, Term};
 use crate::values::spool::spool;
 use crate::wal::{CutTail, EntryReader, ReadFile, Recovery, Salvaged, WAL_DIR, WalConfig, read_failed, salvage};
@@ -86,6 +87,8 @@ pub struct Lineage {
     pub committed_revision: Revision,
     /// The first index of each term, from the checkpoint's last entry on.
     pub terms: Vec<(LogIndex, Term)>,
+    /// How the last terms up to `committed` began, also before the checkpoint.
+    pub(super) term_starts: TermStarts,
 }
 
 impl Lineage {
@@ -306,8 +309,12 @@ fn rebuild(
     let mut kept = wanted.filter(|wanted| *wanted <= state.as_view().revision()).map(|_| state.view());
     let mut unknown = None;
     let commit = log.parts.iter().map(|part| part.hard_state.commit).max().unwrap_or_default();
-    let mut lineage =
-        Lineage { committed: index, committed_revision: state.as_view().revision(), terms: vec![(index, term)] };
+    let mut lineage = Lineage {
+        committed: index,
+        committed_revision: state.as_view().revision(),
+        terms: vec![(index, term)],
+        term_starts: state.as_view().store.term_starts.clone(),
+    };
     let mut failure = None;
     let mut compressor = Compressor::new(config.compress_value_bytes_min);
     for entry in entries {
@@ -335,6 +342,8 @@ fn rebuild(
         }
         term = entry.term;
         if entry.index <= commit {
+            state.record_term_start(&entry);
+            lineage.term_starts = state.as_view().store.term_starts.clone();
             lineage.committed = entry.index;
             lineage.committed_revision = state.as_view().revision();
         }

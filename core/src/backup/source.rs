@@ -98,6 +98,7 @@ impl Source {
             || committed.any(|(revision, digest)| own.recent.get(revision).is_some_and(|own| own != digest))
             || theirs.lineage.committed_revision > own.revision
             || own.lineage.term_at(index).is_some_and(|term| Some(term) != theirs.lineage.term_at(index))
+            || own.lineage.term_starts.conflicts_with(&theirs.lineage.term_starts, index.min(own.lineage.committed))
             || self.last == other.last && own.digest != theirs.digest
     }
 

@@ -4,6 +4,7 @@
 use raft::eraftpb::{self, MessageType};
 
 use super::Consensus;
+use crate::term_starts::TermStarts;
 use crate::types::{LogIndex, Term};
 
 /// The number of positions that are kept from compacted parts of the log, two for each change of term.
@@ -20,6 +21,12 @@ impl Consensus {
                 self.term_bounds.drain(..self.term_bounds.len().saturating_sub(TERM_BOUNDS_MAX));
             }
         }
+    }
+
+    /// Takes the positions that a recovered state has kept of the log before it.
+    pub(crate) fn restore_term_bounds(&mut self, starts: &TermStarts) {
+        let newest = starts.as_slice().iter().rev().take(TERM_BOUNDS_MAX);
+        self.term_bounds = newest.rev().map(|start| (start.index, start.term)).collect();
     }
 
     /// Returns the term of the entry at the commit index.

@@ -163,6 +163,13 @@ impl Node {
         member.presence()
     }
 
+    /// Returns whether the member has no leader, and hears a peer that has committed an entry which it lacks.
+    #[doc(hidden)]
+    pub fn is_behind_a_peer(&self) -> bool {
+        let Lifecycle::Serving(member) = &self.lifecycle else { return false };
+        member.log.consensus.soft_state().leader == NodeId(0) && member.hears_holder()
+    }
+
     /// Returns the index before the first entry of the in-memory log, and the size of its entries' data in bytes. A
     /// follower that needs earlier entries gets a snapshot. Both are 0 unless the node is running.
     pub fn log_in_memory(&self) -> (LogIndex, u64) {

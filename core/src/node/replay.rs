@@ -90,6 +90,7 @@ impl Applier {
                 }
             }
             state.apply_for(entry.index, &command, Asker::IsElsewhere);
+            state.record_term_start(entry);
             held.clear();
             self.entries.pop_front();
         }

@@ -36,7 +36,7 @@ impl<'a> Assembly<'a> {
             alarms: Alarms::default(),
             members: Members::founded_by(&config.members),
             auth: Arc::new(auth),
-            standby: None,
+            ..Store::default()
         };
         let header = SnapshotHeader { cluster_id, meta };
         let compresses = !config.holds_version && config.compresses_at(config.version);

@@ -7,8 +7,8 @@ use prost::Message;
 use super::codec::Decoder;
 use super::records::{FileTable, decode_position};
 use super::{
-    ChunkKind, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_STANDBY, MAGIC_OF_VERSION_1, MAGIC_WITH_USERS, MAGIC_WITH_VALUE_FILES,
-    SnapshotError, SnapshotHeader,
+    ChunkKind, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_STANDBY, MAGIC_OF_VERSION_1, MAGIC_WITH_TERM_STARTS, MAGIC_WITH_USERS,
+    MAGIC_WITH_VALUE_FILES, SnapshotError, SnapshotHeader,
 };
 use crate::encryption::{KeyError, Keyring};
 use crate::log::{ConfState, SnapshotMeta};
@@ -21,6 +21,7 @@ use crate::state_machine::mvcc::Mvcc;
 use crate::state_machine::record::Position;
 use crate::state_machine::store::{Settled, Store};
 use crate::state_machine::value_file::{SPOOLED_NUMBERS, VALUE_FILE_MAGIC, ValueFile, value_file_name};
+use crate::term_starts::{TermStart, TermStarts};
 use crate::types::{ClusterId, LogIndex, NodeId, Revision, Term};
 use crate::value_disk::ValueDisk;
 
@@ -74,11 +75,21 @@ fn decode_files<'a>(decoder: &mut Decoder<'a>) -> Option<Vec<ListedFile<'a>>> {
     Some(files)
 }
 
+fn decode_term_starts(decoder: &mut Decoder<'_>) -> Option<TermStarts> {
+    let mut starts = Vec::new();
+    for _ in 0..decoder.u32()? {
+        let index = LogIndex(decoder.u64()?);
+        starts.push(TermStart { index, term: Term(decoder.u64()?), fingerprint: decoder.u64()? });
+    }
+    TermStarts::new(starts)
+}
+
 /// Returns the error for a first chunk that has a valid checksum, but cannot be decoded.
 pub(super) fn unknown_header(payload: &[u8]) -> SnapshotError {
     let [name @ .., newest] = MAGIC_COMPRESSED;
     let format = payload.strip_prefix(&[ChunkKind::Header as u8]).and_then(|rest| rest.strip_prefix(name)?.first());
-    let is_newer = format > Some(newest) && ![MAGIC_OF_STANDBY.last(), MAGIC_WITH_VALUE_FILES.last()].contains(&format);
+    let prefixes = [MAGIC_OF_STANDBY, MAGIC_WITH_VALUE_FILES, MAGIC_WITH_TERM_STARTS];
+    let is_newer = format > Some(newest) && prefixes.iter().all(|magic| magic.last() != format);
     if is_newer { SnapshotError::NewerFormat } else { SnapshotError::NotASnapshot }
 }
 
@@ -88,6 +99,11 @@ pub(super) fn decode_header(payload: &[u8]) -> Option<Header<'_>> {
         return None;
     }
     let mut magic = decoder.take(MAGIC.len())?;
+    let mut term_starts = TermStarts::default();
+    if magic == MAGIC_WITH_TERM_STARTS {
+        term_starts = decode_term_starts(&mut decoder)?;
+        magic = decoder.take(MAGIC.len())?;
+    }
     let mut files = None;
     if magic == MAGIC_WITH_VALUE_FILES {
         files = Some(decode_files(&mut decoder)?);
@@ -134,6 +150,7 @@ pub(super) fn decode_header(payload: &[u8]) -> Option<Header<'_>> {
         members,
         auth: Arc::new(auth),
         standby,
+        term_starts,
     };
     let header = SnapshotHeader { cluster_id, meta: SnapshotMeta { index, term, conf_state } };
     Some(Header { header, store, has_forms, files })

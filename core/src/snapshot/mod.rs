@@ -72,6 +72,12 @@ const MAGIC_WITH_VALUE_FILES: &[u8; 8] = b"detcdck9";
 /// An upper bound on the size of an entry in that table.
 const FILE_ENTRY_BYTES: u64 = 128;
 
+/// The magic bytes of a state that says how its last terms began. That list follows, and then the remaining header.
+const MAGIC_WITH_TERM_STARTS: &[u8; 8] = b"detcdckA";
+
+/// The encoded size of the start of a term: its index, its number and its fingerprint.
+const TERM_START_BYTES: u64 = 24;
+
 /// The magic bytes of a cluster at version 1, whose header lacks the fields added since.
 const MAGIC_OF_VERSION_1: &[u8; 8] = b"detcdck3";
 
@@ -81,7 +87,8 @@ pub(crate) fn snapshot_bytes(view: &StoreView) -> u64 {
     // As much again covers the framing, even of a chunk with one lease.
     let lease_bytes = 2 * LEASE_BYTES as u64;
     let table_bytes = view.values_on_disk().files * FILE_ENTRY_BYTES;
-    view.resident_bytes() + view.lease_count() * lease_bytes + view.auth().stored_bytes() + table_bytes
+    let term_bytes = view.store.term_starts.as_slice().len() as u64 * TERM_START_BYTES;
+    view.resident_bytes() + view.lease_count() * lease_bytes + view.auth().stored_bytes() + table_bytes + term_bytes
 }
 
 /// What a chunk contains.

@@ -10,7 +10,7 @@ use super::codec::Encoder;
 use super::records::{encode_form, encode_position, encode_record, encode_reference};
 use super::{
     CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, LEASE_BYTES, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_STANDBY,
-    MAGIC_OF_VERSION_1, MAGIC_WITH_USERS, MAGIC_WITH_VALUE_FILES, PAYLOAD_BYTES_MAX,
+    MAGIC_OF_VERSION_1, MAGIC_WITH_TERM_STARTS, MAGIC_WITH_USERS, MAGIC_WITH_VALUE_FILES, PAYLOAD_BYTES_MAX,
 };
 use crate::log::SnapshotMeta;
 use crate::state_machine::record::{Contents, Position, Record};
@@ -205,6 +205,15 @@ impl SnapshotWriter {
         assert_eq!(self.chunk, 0, "the header is the first chunk");
         let store = &self.view.store;
         chunk.u8(ChunkKind::Header as u8);
+        if let starts @ [_, ..] = store.term_starts.as_slice() {
+            chunk.bytes.extend_from_slice(MAGIC_WITH_TERM_STARTS);
+            chunk.u32(u32::try_from(starts.len()).expect("few terms are kept"));
+            for start in starts {
+                chunk.u64(start.index.0);
+                chunk.u64(start.term.0);
+                chunk.u64(start.fingerprint);
+            }
+        }
         let files = &store.mvcc.history.files;
         if !files.is_empty() {
             chunk.bytes.extend_from_slice(MAGIC_WITH_VALUE_FILES);

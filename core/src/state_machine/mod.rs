@@ -62,9 +62,10 @@ pub use view::StoreView;
 
 pub use crate::key_range::KeyRange;
 
-use crate::config::Member;
+use crate::config::{Member, TERM_STARTS_SINCE};
 use crate::contract::{Response, Status};
 use crate::digest::Digest;
+use crate::log::Entry;
 use crate::types::{ClusterId, LeaseId, LogIndex};
 use members::Members;
 use needs::{Held, Needs};
@@ -250,6 +251,13 @@ impl StateMachine {
         }
         self.apply_for(index, command, Asker::IsElsewhere);
         Ok(())
+    }
+
+    /// Notes a committed entry that has just been applied, for the comparison of histories.
+    pub(crate) fn record_term_start(&mut self, entry: &Entry) {
+        if self.view.version() >= TERM_STARTS_SINCE && self.view.store.term_starts.is_changed_by(entry) {
+            self.store_mut().term_starts.record(entry);
+        }
     }
 
     /// Returns the store, for a change that only affects how this member keeps its records.

@@ -253,7 +253,7 @@ impl Mvcc {
     }
 
     /// Adds `bump` to the revision, which must be positive, and compacts all earlier ones.
-    pub(super) fn bump_and_compact(&mut self, bump: Revision) {
+    pub(crate) fn bump_and_compact(&mut self, bump: Revision) {
         self.revision += bump;
         self.compact(self.revision).expect("the new revision is not compacted yet");
     }

@@ -19,6 +19,7 @@ use crate::contract::{Request, Response, Status};
 use crate::digest::Digest;
 use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb as pb;
+use crate::term_starts::TermStarts;
 use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Revision};
 use crate::voters::{BINDINGS_SINCE, Binding};
 
@@ -55,6 +56,8 @@ pub(crate) struct Store {
     pub(crate) auth: Arc<Auth>,
     /// Set from the seed of a standby on.
     pub(crate) standby: Option<Arc<pb::StandbyState>>,
+    /// Only carried here: the node records it, and no entry reads it.
+    pub(crate) term_starts: TermStarts,
 }
 
 impl Store {

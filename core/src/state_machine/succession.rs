@@ -1,5 +1,5 @@
 //! Checks whether one state can be a later one of another's history, before a snapshot replaces a member's data. The
-//! logs cannot show that once they are compacted.
+//! logs cannot show that once they are compacted, but the starts of their terms can, since cluster version 8.
 //!
 //! A later state contains the last revision of the earlier one, unless it has compacted it. A compaction only removes
 //! records, and never uncovers an older version of a key.
@@ -97,6 +97,7 @@ impl Succession {
             && later.compacted() >= earlier.compacted()
             && later.auth().revision() >= earlier.auth().revision()
             && (revision <= later.compacted() || self.last_revision_end == last.map(Record::at))
+            && !earlier.store.term_starts.conflicts_with(&later.store.term_starts, earlier.applied())
             && !self.has_other_record
             && !self.keys.values().any(|key| key.is_undone)
     }

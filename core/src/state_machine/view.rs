@@ -96,6 +96,13 @@ impl StoreView {
         self.members().count() == 1 && self.store.members.removed().next().is_none()
     }
 
+    /// Returns whether the cluster was bootstrapped alone, and never had a peer, a key or a user, and has no lease.
+    #[doc(hidden)]
+    pub fn is_unused(&self) -> bool {
+        let has_writes = self.revision() > 1 || self.auth().revision() > 1 || self.leases().next().is_some();
+        self.is_from_flags() && self.has_never_had_peers() && !has_writes
+    }
+
     /// Returns the applied index.
     pub fn applied(&self) -> LogIndex {
         self.store.applied

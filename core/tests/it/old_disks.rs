@@ -73,6 +73,27 @@ fn who_knows_what_was_lost_over_an_old_disk_keeps_it_and_says_so() {
     }
 }
 
+#[test]
+fn an_old_disk_elects_nobody_while_the_holder_of_its_lost_write_runs() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let holder = cluster.leader();
+    let old = (holder + 1) % 3;
+    let behind = (holder + 2) % 3;
+    cluster.run_ms(3_000);
+    let image = cluster.disks[old].clone();
+    cluster.kill(behind);
+    cluster.ask(holder, put("k")).expect("a write");
+    cluster.run_ms(TICK_MS);
+    cluster.kill(old);
+    cluster.kill(holder);
+    cluster.disks[old] = image;
+    cluster.config_mut(holder).election_timeout *= 5;
+    (0..3).for_each(|at| cluster.open(at));
+    cluster.run_ms(12_000);
+    assert_eq!(cluster.leader(), holder);
+    assert!((0..3).all(|at| has(&mut cluster, at, "k")));
+}
+
 fn write(cluster: &mut Cluster, prefix: &str, count: usize) {
     let leader = cluster.leader();
     for n in 0..count {

@@ -5,7 +5,8 @@
 //!
 //! | Evidence | Consequence |
 //! |---|---|
-//! | The peer is behind, ahead or silent | None |
+//! | The peer is behind or silent | None |
+//! | The peer has committed an entry that this log lacks | This member wins no election while it hears that peer |
 //! | Two committed histories conflict | The two members reject each other |
 //! | A member conflicts with so many voters that no quorum can have its history | It serves no data |
 //! | That holds for so many that no quorum agrees | They accept each other again, to commit a CORRUPT alarm |
@@ -15,6 +16,9 @@
 //! depose it, and appends an entry. If a quorum applies that entry, no later leader had been elected before it, so by
 //! leader completeness (Raft thesis, section 3.6.1) the peer's entry belongs to another history. A stale leader steps
 //! down as usual, at its quorum check or when it hears from its successor.
+//!
+//! By the same argument, a candidate that lacks a committed entry gets a quorum of votes only if a disk has lost data.
+//! Dropping those votes therefore delays no healthy election, and lets the holder of the entry win.
 //!
 //! Conflicts are not persisted, because the next frames prove them again. The driver persists a halt, and the
 //! quorum remembers whom it has contradicted (`diverged_peers.rs`).
@@ -32,6 +36,9 @@ use crate::proto::detcdpeer::{self as pb, HistoryPoint};
 use crate::proto::etcdserverpb::AlarmType;
 use crate::types::{LogIndex, NodeId, Term};
 use crate::voters::{BINDINGS_SINCE, quorum};
+
+/// A member without a leader sends each voter a frame within this many election timeouts.
+const HOLDER_ELECTION_TIMEOUTS: u32 = 2;
 
 /// What the peers' frames have shown of their histories.
 #[derive(Default)]
@@ -51,6 +58,8 @@ struct PeerHistory {
     directory: u64,
     /// The point in its last frame.
     last: HistoryPoint,
+    /// Whether that frame is known to be of this member's incarnation.
+    is_comparable: bool,
     /// The highest index at which it had this member's digest.
     agreed: LogIndex,
     /// Whether a digest could be compared since the last count.
@@ -121,6 +130,7 @@ impl Member {
             *known = PeerHistory { directory: speaker.directory, ..PeerHistory::default() };
         }
         known.last = point;
+        known.is_comparable = is_comparable;
         known.was_compared |= digest.is_some();
         if digest == Some(point.digest) {
             known.agreed = known.agreed.max(LogIndex(point.applied));
@@ -140,9 +150,32 @@ impl Member {
         let is_raft = |is_kind: fn(&[u8]) -> bool| matches!(body, Body::Raft(message) if is_kind(message));
         match self.soft_state.role {
             Role::Follower => true,
-            _ if !is_comparable || !self.lacks(point) => true,
-            Role::Leader => is_raft(is_request),
-            Role::PreCandidate | Role::Candidate => !is_raft(grants_vote),
+            Role::Leader => !is_comparable || !self.lacks(point) || is_raft(is_request),
+            Role::PreCandidate | Role::Candidate if !is_raft(grants_vote) => true,
+            Role::PreCandidate | Role::Candidate => !(is_comparable && self.lacks(point) || self.hears_holder()),
+        }
+    }
+
+    /// Returns whether a running member has committed an entry that this log lacks. A member with another history does
+    /// not count, or it could keep the others from electing the leader that stops it.
+    pub(crate) fn hears_holder(&self) -> bool {
+        let lately = self.ctx.config.election_timeout * HOLDER_ELECTION_TIMEOUTS;
+        self.histories.peers.iter().any(|(peer, known)| {
+            known.is_comparable
+                && known.conflict.is_none()
+                && self.log.consensus.counts(*peer)
+                && self.peers.version_of(*peer, self.ctx.now, lately).is_some()
+                && self.lacks(known.last)
+        })
+    }
+
+    /// Shows the voters this member's commit point before their first election. Later, its quorum queries do.
+    fn announce_history(&self, out: &mut Outputs) {
+        let is_starting = self.log.ticks <= u64::from(HOLDER_ELECTION_TIMEOUTS) * self.log.consensus.election_ticks();
+        if is_starting && self.soft_state.leader == NodeId(0) && self.ctx.speaker.founding != 0 {
+            for voter in self.voters().iter().filter(|voter| **voter != self.ctx.config.node_id) {
+                self.ctx.send_peer(*voter, Body::Hello(pb::Hello::default()), out);
+            }
         }
     }
 
@@ -179,7 +212,11 @@ impl Member {
         // Peers that were rolled back to an earlier membership may be a quorum in their own eyes only.
         let view = self.store.state.as_view();
         let confirmations = conflict.confirmed_by.iter().filter(|id| !view.has_removed(NodeId(**id))).count();
-        if confirmations >= quorum(self.voters().len()) {
+        // Two quorums of the same voters overlap. So either this member's leader is stale, and will be gone at a later
+        // report, or the peer's quorum consists of copies, which must not stop a working cluster.
+        let has_own_quorum = ![NodeId(0), peer].contains(&self.soft_state.leader)
+            && conflict.confirmed_by.iter().all(|id| self.voters().contains(&NodeId(*id)));
+        if confirmations >= quorum(self.voters().len()) && !has_own_quorum {
             self.halt(HaltReason::Diverged { by: peer });
         }
     }
@@ -225,6 +262,7 @@ impl Member {
 
     /// Reports each conflict to its peer, and on the leader works towards a decision. Called on every tick.
     pub(super) fn resolve_conflicts(&mut self, out: &mut Outputs) {
+        self.announce_history(out);
         self.count_conflicts();
         let leads = self.log.is_active_leader(&self.ctx);
         let is_open = |(peer, known): &(&NodeId, &PeerHistory)| {

@@ -174,6 +174,7 @@ impl Member {
             rekeying: start.rekeying,
             abstention_marker: start.abstention_marker,
         };
+        member.log.consensus.restore_term_bounds(&member.store.state.as_view().store.term_starts);
         member.store.values.collection.suspects.extend(start.incomplete_files);
         member.resume_abstention(start.is_directory_published, out);
         member.clients.proposals.begin_after(initial_sequence(&member.ctx.config));

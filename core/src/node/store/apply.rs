@@ -195,6 +195,7 @@ impl Store {
         }
         let was_standby = self.state.as_view().standby().is_some();
         let applied = self.state.apply_for(entry.index, command, asker);
+        self.state.record_term_start(entry);
         self.values.prefetch.release();
         if was_standby && self.state.as_view().standby().is_none() && self.leads_with_entry(log, entry) {
             self.leases.lead(ctx.now);
