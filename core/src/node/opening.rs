@@ -489,6 +489,7 @@ impl Reading {
             self.config.members = loaded.state.as_view().members().map(Member::from).collect();
         }
         self.check_name(&recovered, loaded.state.applied())?;
+        self.values.check_complete(&recovered, loaded.state.as_view())?;
         if self.keyring.active.is_some()
             && has_founders(&recovered)
             && !self.has_never_served(&recovered.entries, &loaded.state)

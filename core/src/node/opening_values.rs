@@ -10,16 +10,18 @@ use crate::effect::{HaltReason, Outputs};
 use crate::encryption::{Entropy, MasterKey};
 use crate::input::{DiskError, DiskReply, Listing};
 use crate::job::JobQueue;
+use crate::log::EntryKind;
 use crate::mark::Mark;
-use crate::state_machine::Record;
 use crate::state_machine::needs::Held;
 use crate::state_machine::store::Store;
 use crate::state_machine::value_file::{VALUE_FILE_MAGIC, value_file_name};
+use crate::state_machine::{Record, StoreView};
 use crate::types::DiskOp;
 use crate::values;
 use crate::values::directory::{Purpose, ValueDirectory};
 use crate::values::new_file::Io;
 use crate::values::placer::Placer;
+use crate::wal::Recovered;
 
 /// The value files of a node that is recovering.
 pub(super) struct OpeningValues {
@@ -53,6 +55,16 @@ impl OpeningValues {
             self.directory.reserve_number(number);
             self.removable.iter_mut().for_each(|removable| _ = removable.remove(&number));
         }
+    }
+
+    /// Refuses a sole member whose state `view` needs a file that is missing or too short. No peer can repair that.
+    pub(super) fn check_complete(&mut self, log: &Recovered, view: &StoreView) -> Result<(), HaltReason> {
+        let mut later = log.entries.iter().filter(|entry| entry.index > view.applied());
+        let is_sole = view.members().count() == 1 && later.all(|entry| entry.kind == EntryKind::Normal);
+        let Some(number) = self.directory.recognize(view).into_iter().next().filter(|_| is_sole) else { return Ok(()) };
+        let offset = self.directory.files[&number].size_bytes;
+        let what = "the value file is missing or too short".to_string();
+        Err(HaltReason::Damaged { file: value_file_name(number), offset, what })
     }
 
     /// Moves values of `store` to disk, if that is due. New files get a data key under `master`.

@@ -83,6 +83,7 @@ impl Member {
     /// There is nothing to defragment: the store keeps no free pages. But the client wants the space of the sweep.
     fn defragment(&mut self, call: CallId, _: pb::DefragmentRequest, out: &mut Outputs) {
         self.maintenance.sweep.is_requested = true;
+        self.snapshots.grace.waive(self.ctx.now);
         self.clients.reply(call, Ok(Response::Defragment(pb::DefragmentResponse { header: None })), out);
     }
 }

@@ -19,6 +19,7 @@ use crate::node::snapshots::checkpoint::Checkpoints;
 use crate::node::snapshots::receive::Receiving;
 use crate::node::snapshots::reserve::Reserve;
 use crate::node::snapshots::send::Sending;
+use crate::node::snapshots::value_files::Grace;
 use crate::snapshot::checkpoint_name;
 
 /// The state of checkpoint writing, snapshot transfers and the disk reserve.
@@ -27,6 +28,7 @@ pub(crate) struct Snapshots {
     pub(crate) sending: Sending,
     pub(crate) receiving: Receiving,
     pub(crate) reserve: Reserve,
+    pub(crate) grace: Grace,
     /// Damaged files, which are kept until the member has been rebuilt from its peers.
     pub(crate) damaged_files: Vec<FileName>,
 }
@@ -36,7 +38,14 @@ impl Snapshots {
     pub(crate) fn new(checkpoints: Checkpoints, damaged_files: Vec<FileName>) -> Snapshots {
         let sending = Sending::default();
         let receiving = Receiving::default();
-        Snapshots { checkpoints, sending, receiving, reserve: Reserve::default(), damaged_files }
+        Snapshots {
+            checkpoints,
+            sending,
+            receiving,
+            reserve: Reserve::default(),
+            grace: Grace::default(),
+            damaged_files,
+        }
     }
 
     /// Returns the last measurement of the memory, with the reserve for deletions.

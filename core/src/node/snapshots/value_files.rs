@@ -3,8 +3,12 @@
 //! A file that only the newest checkpoint names takes its space until the next one. So does a checkpoint that has all
 //! values, as after a snapshot, once those are in value files. A checkpoint is therefore also due if it frees enough.
 //! Damage makes one due as well, so that a restart replays no entry that needs a damaged value.
+//!
+//! A copy of a running member, as `kubeadm upgrade` makes it, takes the checkpoint before the value files. A sole
+//! member has no peer to repair what the copy misses, so it keeps an unneeded file for a grace period.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::effect::Outputs;
 use crate::encryption::KeyId;
@@ -14,12 +18,56 @@ use crate::node::log::Log;
 use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::reserve::checkpoint_bytes;
 use crate::node::store::Store;
+use crate::time::Instant;
 
 /// A checkpoint is due if it frees this many times its own size.
 const FREED_FACTOR: u64 = 2;
 
 /// The number of ticks after which a value file that found the disk full is tried again.
 const RETRY_TICKS: u64 = 10;
+
+/// For how long after a defragmentation the grace period does not apply. The sweep and a checkpoint come first.
+const WAIVED_FOR: Duration = Duration::from_secs(60);
+
+/// The unneeded value files that a sole member keeps.
+#[derive(Default)]
+pub(crate) struct Grace {
+    /// Since when each file is unneeded.
+    since: BTreeMap<u64, Instant>,
+    waived_until: Instant,
+}
+
+impl Grace {
+    /// Gives up the files, because the operator wants their space.
+    pub(crate) fn waive(&mut self, now: Instant) {
+        self.waived_until = now + WAIVED_FOR;
+    }
+
+    /// Returns those of the `unneeded` files that stay. Together they are no larger than the quota, as etcd's database.
+    fn keep(&mut self, ctx: &NodeContext, log: &Log, store: &Store, unneeded: &BTreeSet<u64>) -> BTreeSet<u64> {
+        self.since.retain(|number, _| unneeded.contains(number));
+        if store.state.as_view().members().count() > 1 || is_cramped(log, store) || ctx.now < self.waived_until {
+            return BTreeSet::new();
+        }
+        let grace = Duration::from_millis(ctx.config.value_file_grace_ms);
+        let mut left_bytes = u64::try_from(ctx.config.quota_bytes).ok().filter(|it| *it > 0).unwrap_or(u64::MAX);
+        let mut stays = |number: &u64| {
+            let listed = log.value_files.files[number];
+            let since = *self.since.entry(*number).or_insert(ctx.now);
+            let stays = ctx.now.since(since) < grace
+                && listed.key == Some(log.writer.active_key())
+                && listed.size_bytes <= left_bytes;
+            left_bytes -= if stays { listed.size_bytes } else { 0 };
+            stays
+        };
+        unneeded.iter().copied().filter(|number| stays(number)).collect()
+    }
+}
+
+/// Returns whether the member waits for disk space.
+fn is_cramped(log: &Log, store: &Store) -> bool {
+    log.lacks_reserve || log.writer.lacks_space() || store.values.new_files().any(|it| it.denied_bytes().is_some())
+}
 
 impl Snapshots {
     /// Removes the value files that are no longer needed, and finds disk space for new ones. Called on every tick.
@@ -39,7 +87,9 @@ impl Snapshots {
                 .collect();
             let is_needed =
                 |number| files.get(number).is_some() || in_use.contains(&number) || self.checkpoints.names(number);
-            log.value_files.remove_unneeded(is_needed, &mut log.disk);
+            let unneeded: BTreeSet<u64> = log.value_files.files.keys().copied().filter(|it| !is_needed(*it)).collect();
+            let kept = self.grace.keep(ctx, log, store, &unneeded);
+            log.value_files.remove_unneeded(|it| !unneeded.contains(&it) || kept.contains(&it), &mut log.disk);
         }
         self.checkpoints.frees_files = !self.checkpoints.is_busy() && self.is_checkpoint_worthwhile(ctx, log, store);
         if !log.ticks.is_multiple_of(RETRY_TICKS) || self.checkpoints.is_busy() {
@@ -63,9 +113,6 @@ impl Snapshots {
         let unused_bytes: u64 = unused().map(|listed| listed.size_bytes).sum();
         let next_bytes = checkpoint_bytes(store);
         let freed_bytes = unused_bytes + newest.size_bytes.saturating_sub(next_bytes);
-        let is_cramped = log.lacks_reserve
-            || log.writer.lacks_space()
-            || store.values.new_files().any(|it| it.denied_bytes().is_some());
         let key = log.writer.active_key();
         let ends_key_change =
             unused().any(|listed| listed.key != Some(key)) && files.iter().all(|used| used.file.master_key() == key);
@@ -74,7 +121,7 @@ impl Snapshots {
         let avoids_damage =
             self.checkpoints.newest_index() < collection.damage_found_at || collection.damaged.iter().any(is_replaced);
         freed_bytes >= (FREED_FACTOR * next_bytes).max(ctx.config.value_file_bytes)
-            || is_cramped && unused_bytes > 0
+            || is_cramped(log, store) && unused_bytes > 0
             || ends_key_change
             || avoids_damage
     }

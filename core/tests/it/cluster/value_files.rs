@@ -286,3 +286,25 @@ fn a_member_without_threads_ends_a_file_after_a_few_megabytes_of_deltas() {
     let (_, first_bytes) = cluster.node(leader).view().value_files().next().expect("a file");
     assert!(first_bytes < 30_000, "{first_bytes}");
 }
+
+#[test]
+fn a_sole_member_keeps_unneeded_files_for_a_copy_until_its_grace_period_or_a_defragmentation_ends_it() {
+    for defragments in [false, true] {
+        let (mut cluster, sole) = started(1, |config| config.value_file_grace_ms = 30_000);
+        write(&mut cluster, sole, 0..KEYS);
+        let before = files(&cluster, sole);
+        let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        cluster.ask(sole, Request::DeleteRange(all)).expect("it deletes");
+        cluster.ask(sole, put("last", "")).expect("it writes");
+        let revision = cluster.node(sole).view().revision();
+        cluster.ask(sole, Request::Compact(pb::CompactionRequest { revision, physical: true })).expect("it compacts");
+        cluster.run_ms(10_000);
+        assert!(!cluster.node(sole).view().has_value_files());
+        assert!(before.iter().all(|name| files(&cluster, sole).contains(name)));
+        if defragments {
+            cluster.ask(sole, Request::Defragment(pb::DefragmentRequest {})).expect("it answers");
+        }
+        cluster.run_ms(if defragments { 1_000 } else { 30_000 });
+        assert_eq!(files(&cluster, sole), [""; 0]);
+    }
+}

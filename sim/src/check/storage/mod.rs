@@ -224,7 +224,7 @@ impl Running {
         if status.phase != Phase::Serving {
             return Ok(());
         }
-        self.value_files.check_at_rest(step, self.ticks)?;
+        self.value_files.check_at_rest(&self.config, step, self.ticks)?;
         self.files.check_none_is_obsolete(step.disk)
     }
 }

@@ -3,7 +3,7 @@
 //! * The store refers only to files that are durable, and to none before cluster version 7.
 //! * A member finds damage only in a file that a fault has affected. So no restart misses a file that it needs.
 //! * A file that neither the store, the newest checkpoint nor a transfer needs is removed, and none that the newest
-//!   checkpoint names.
+//!   checkpoint names. A sole member may first keep it for `value_file_grace_ms`.
 
 use detcd_core::activity::Event;
 use detcd_core::encryption::EncryptionState;
@@ -154,7 +154,7 @@ impl ValueFiles {
     }
 
     /// Checks that a member at rest keeps no obsolete file for long.
-    pub(super) fn check_at_rest(&mut self, step: &StepEnd<'_>, tick: u64) -> Result<(), Finding> {
+    pub(super) fn check_at_rest(&mut self, config: &NodeConfig, step: &StepEnd<'_>, tick: u64) -> Result<(), Finding> {
         let former = self.obsolete.take();
         let is_sending = !self.sending.is_empty() || self.recipients.values().any(|index| *index < self.spilled_until);
         // A new file is unused until the wakeup that puts its values into the store.
@@ -165,7 +165,9 @@ impl ValueFiles {
         let Some((number, _)) = unused(step).find(|(number, _)| !named.contains(number)) else { return Ok(()) };
         let since = former.filter(|(known, _)| *known == number).map_or(tick, |(_, since)| since);
         self.obsolete = Some((number, since));
-        if tick > since + REMOVAL_TICKS {
+        let grace_ticks = config.value_file_grace_ms.div_ceil(config.heartbeat_interval.as_millis().max(1) as u64);
+        let is_sole = step.view.members().count() == 1;
+        if tick > since.saturating_add(REMOVAL_TICKS).saturating_add(if is_sole { grace_ticks } else { 0 }) {
             let file = value_file_name(number);
             return Err(finding!("keeps the obsolete file {file}").about_file(&file));
         }
