@@ -9,6 +9,9 @@
 //!
 //! A process that learns of another one then decides by [`must_yield`] whether it exits.
 //!
+//! Copies of a whole cluster elect a leader of their own, often in the same term as the originals. So a leader is
+//! known by its process, and a process that follows the witness's leader is never behind one that does not.
+//!
 //! A restart also gives a member a second process, and frames of the first may still be under way. So the proof is a
 //! connection to one process that was opened after the other had been heard. No clock is involved.
 //!
@@ -43,6 +46,8 @@ pub struct Presence {
     pub last_index: LogIndex,
     /// Its current term, if it knows a leader.
     pub leader_term: Option<Term>,
+    /// The process ID of that leader, or 0 until it has heard that.
+    pub leader_process: u64,
 }
 
 impl Presence {
@@ -50,12 +55,26 @@ impl Presence {
         self.process != other.process && self.incarnation == other.incarnation && self.directory == other.directory
     }
 
-    /// Returns whether its log is ahead of that of `other`, as in an election. If `judge` has a leader, a log of a
-    /// later term is behind all others: clones of a quorum have elected a leader among themselves.
+    /// Returns whether both have a leader, and may have the same one.
+    fn follows_leader_of(&self, judge: &Presence) -> bool {
+        let are_known = self.leader_process != 0 && judge.leader_process != 0;
+        self.leader_term.is_some()
+            && self.leader_term == judge.leader_term
+            && (!are_known || self.leader_process == judge.leader_process)
+    }
+
+    /// Returns whether `judge` has a leader, and this process another one that is not older.
+    fn has_rival_leader(&self, judge: &Presence) -> bool {
+        judge.leader_term.is_some() && self.leader_term >= judge.leader_term && !self.follows_leader_of(judge)
+    }
+
+    /// Returns whether its log is ahead of that of `other`, as in an election. If `judge` has a leader, a follower of
+    /// that leader is ahead of all others, and a log of a later term behind them: clones of a quorum have elected a
+    /// leader among themselves.
     fn is_ahead_of(&self, other: &Presence, judge: &Presence) -> bool {
         let rank = |it: &Presence| {
             let is_known = judge.leader_term.is_none_or(|term| it.last_term <= term);
-            (is_known, it.last_term, it.last_index)
+            (it.follows_leader_of(judge), is_known, it.last_term, it.last_index)
         };
         rank(self) > rank(other)
     }
@@ -73,11 +92,18 @@ pub struct Twin {
 
 /// Returns whether the process `own` must exit for the `twin` that `witness` has reported. The one at the listed URL
 /// stays, unless the other's log is ahead.
+///
+/// A process with a leader yields to no twin away from the listed URL. If it is behind, the witnesses shut it out, and
+/// it loses its leader.
 pub fn must_yield(own: &Presence, twin: &Twin, witness: &Presence) -> bool {
     if !own.is_twin_of(&twin.presence) || witness.incarnation != own.incarnation {
         return false;
     }
-    if twin.is_listed { !own.is_ahead_of(&twin.presence, witness) } else { twin.presence.is_ahead_of(own, own) }
+    if twin.is_listed {
+        !own.is_ahead_of(&twin.presence, witness)
+    } else {
+        own.leader_term.is_none() && twin.presence.is_ahead_of(own, own)
+    }
 }
 
 /// The place of a connection in the order in which a witness has opened or accepted them.
@@ -128,9 +154,13 @@ impl Sightings {
         self.twins(now, presence.process).next().is_some()
     }
 
-    /// Returns whether `witness` may exchange frames with `process`: no twin that still answers is ahead of it.
+    /// Returns whether `witness` may exchange frames with `process`: no twin that still answers is ahead of it. Away
+    /// from the listed URL, it must not have a rival leader, either: it may be a copy of a member that is down.
     pub fn admits(&self, now: Instant, process: u64, witness: &Presence) -> bool {
-        !self.twins(now, process).any(|(own, twin)| twin.presence.is_ahead_of(&own.presence, witness))
+        let is_listed = self.listed.is_some_and(|(_, id)| id == process);
+        let is_rival = |it: &Sighting| it.presence.process == process && it.presence.has_rival_leader(witness);
+        (is_listed || !self.processes.iter().any(is_rival))
+            && !self.twins(now, process).any(|(own, twin)| twin.presence.is_ahead_of(&own.presence, witness))
     }
 
     /// Returns the twins of `process` that have answered since it was first heard.
@@ -163,7 +193,7 @@ mod tests {
     fn at(process: u64, last_term: u64, last_index: u64) -> Presence {
         let last_term = Term(last_term);
         let last_index = LogIndex(last_index);
-        Presence { process, incarnation: 7, directory: 8, last_term, last_index, leader_term: None }
+        Presence { process, incarnation: 7, directory: 8, last_term, last_index, ..Presence::default() }
     }
 
     fn witness(leader_term: Option<u64>) -> Presence {
@@ -204,6 +234,21 @@ mod tests {
         let clone = Presence { leader_term: Some(Term(4)), ..at(CLONE, 4, 200) };
         assert_eq!(exits(real, clone, witness(Some(3))), [CLONE]);
         assert!(exits(real, clone, witness(Some(4))).is_empty());
+    }
+
+    #[test]
+    fn copies_with_a_longer_log_in_the_same_term_stop_no_member_that_has_a_leader() {
+        let following = |process, it: Presence| Presence { leader_term: Some(Term(3)), leader_process: process, ..it };
+        let real = following(5, at(REAL, 3, 100));
+        let witness = following(5, witness(None));
+        let copy = following(6, at(CLONE, 3, 200));
+        assert_eq!(exits(real, copy, witness), [CLONE]);
+        assert_eq!(exits(real, at(CLONE, 3, 200), witness), [CLONE], "the copy has lost its leader");
+
+        let mut sightings = Sightings::default();
+        hear(&mut sightings, false, copy);
+        assert!(!sightings.admits(NOW, CLONE, &witness), "the original is down");
+        assert!(sightings.admits(NOW, CLONE, &Presence { leader_term: None, ..witness }), "it may have moved");
     }
 
     #[test]

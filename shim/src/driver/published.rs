@@ -24,6 +24,8 @@ pub struct Published {
     is_hash_urgent: AtomicBool,
     /// See [`Node::damaged_values`].
     pub(crate) damaged_values: AtomicU64,
+    /// See [`Node::is_behind_a_peer`].
+    pub(crate) is_behind_a_peer: AtomicBool,
     presence: Mutex<Option<Presence>>,
     /// The other process of this member for which this one must exit, and the peer that has reported it.
     yields_to: watch::Sender<Option<(NodeId, Twin)>>,
@@ -63,6 +65,7 @@ impl Published {
             watchers: AtomicUsize::new(0),
             is_hash_urgent: AtomicBool::new(false),
             damaged_values: AtomicU64::new(0),
+            is_behind_a_peer: AtomicBool::new(false),
             presence: Mutex::default(),
             yields_to: watch::Sender::default(),
             usage: Mutex::default(),
@@ -106,11 +109,27 @@ impl Published {
         self.watchers.store(node.watcher_count(), Ordering::Relaxed);
         self.is_hash_urgent.store(node.is_hash_urgent(), Ordering::Relaxed);
         self.damaged_values.store(node.damaged_values(), Ordering::Relaxed);
+        self.is_behind_a_peer.store(node.is_behind_a_peer(), Ordering::Relaxed);
         self.publish_presence(node.presence());
     }
 
-    pub(crate) fn publish_presence(&self, presence: Option<Presence>) {
-        *self.presence.lock().unwrap_or_else(PoisonError::into_inner) = presence;
+    /// Keeps the leader's process ID for as long as the node follows the same leader.
+    pub(crate) fn publish_presence(&self, mut presence: Option<Presence>) {
+        let mut published = self.presence.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((new, old)) = presence.as_mut().zip(*published).filter(|(new, _)| new.leader_process == 0) {
+            new.leader_process = if new.leader_term == old.leader_term { old.leader_process } else { 0 };
+        }
+        *published = presence;
+    }
+
+    /// Notes the presence of this member's leader. The first one of a term counts.
+    pub(crate) fn note_leader_process(&self, leader: &Presence) {
+        let mut published = self.presence.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(own) = published.as_mut().filter(|own| own.leader_term == leader.leader_term)
+            && own.leader_process == 0
+        {
+            own.leader_process = leader.process;
+        }
     }
 
     /// See [`Node::presence`].

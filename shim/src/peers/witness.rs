@@ -33,7 +33,7 @@ pub(super) struct Witness {
     published: Arc<Published>,
     peer: NodeId,
     state: Mutex<State>,
-    /// Wakes the prober when a second process appears.
+    /// Wakes the prober when a second process appears, or one of another incarnation.
     pub(super) probe_now: Notify,
 }
 
@@ -113,11 +113,26 @@ impl Exchange {
     /// Handles a presence frame. One that cannot be parsed is dropped, like any malformed frame.
     pub(super) fn receive(&self, frame: &[u8]) {
         let Ok(PresenceFrame { sender, twins }) = serde_json::from_slice(&frame[PRESENCE_TAG.len()..]) else { return };
+        let is_first = self.process.get().is_none();
         self.record(sender);
-        let published = &self.witness.published;
+        let Witness { published, peer, probe_now, .. } = &*self.witness;
         let Some(own) = published.presence() else { return };
+        if sender.incarnation != own.incarnation {
+            // The probe exchanges the member lists, by which the two judge their meeting.
+            if is_first {
+                probe_now.notify_one();
+            }
+            return;
+        }
+        // A copy of a peer speaks for no member.
+        if !self.is_admitted() {
+            return;
+        }
+        if sender.leader_process == sender.process && published.status().borrow().leader == *peer {
+            published.note_leader_process(&sender);
+        }
         if let Some(twin) = twins.into_iter().find(|twin| must_yield(&own, twin, &sender)) {
-            published.yield_to(self.witness.peer, twin);
+            published.yield_to(*peer, twin);
         }
     }
 

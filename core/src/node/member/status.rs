@@ -49,14 +49,17 @@ impl Member {
         let consensus = &self.log.consensus;
         let SoftState { term, leader, .. } = consensus.soft_state();
         let last_index = consensus.durable().0;
+        let process = seed::draw(self.ctx.config.seed, &[self.ctx.boot, PROCESS_ID]);
         (self.ctx.speaker.founding != 0).then(|| Presence {
-            process: seed::draw(self.ctx.config.seed, &[self.ctx.boot, PROCESS_ID]),
+            process,
             incarnation: self.ctx.speaker.founding,
             directory: self.ctx.speaker.directory,
             // The log in memory may begin later, if apply is ahead of the disk.
             last_term: consensus.term_of(last_index).unwrap_or(consensus.applied().term),
             last_index,
             leader_term: (leader != NodeId(0)).then_some(term),
+            // Only the driver hears the processes of other members.
+            leader_process: if leader == self.ctx.config.node_id { process } else { 0 },
         })
     }
 
