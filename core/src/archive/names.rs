@@ -4,6 +4,7 @@
 //! CLUSTER-INCARNATION[-BRANCH]/                            one history
 //!     bases/INDEX-REVISION-TIME-UPLOAD-PARTS               the last part of a base, written after the others
 //!     parts/INDEX-UPLOAD-NUMBER                            its other parts
+//!     receipts/INDEX-REVISION-TIME                         that base was stored; retention deletes this first
 //!     log/A/B/INDEX-REVISION-TIME-AFTER-SINCE-DIGEST       the entries after AFTER, up to INDEX
 //!     log/diverged                                         two clusters with this identity have written here
 //!     log/closed                                           once `diverged` is deleted, continue in the next branch
@@ -23,6 +24,7 @@ use crate::types::{ClusterId, LogIndex, Revision};
 
 pub(super) const BASES: &str = "bases";
 pub(super) const PARTS: &str = "parts";
+pub(super) const RECEIPTS: &str = "receipts";
 pub(super) const LOG: &str = "log";
 pub(super) const KEYS: &str = "keys";
 /// They sort after all segments, so that a listing from any index has them.
@@ -201,7 +203,18 @@ fn log_directory(LogIndex(index): LogIndex) -> String {
     format!("{LOG}/{:08}/{:04}", index / 100_000_000, index / 10_000 % 10_000)
 }
 
-/// Returns the index of a base, part or segment.
+/// Returns the name of the receipt for the base at `at`.
+pub(super) fn receipt_name(at: Point) -> String {
+    format!("{RECEIPTS}/{}", at.name())
+}
+
+/// Returns the position of the base that a receipt is for.
+pub(super) fn parse_receipt(name: &str) -> Option<Point> {
+    let [index, revision, unix_ms] = fields(file_name(name))?;
+    Point::parse(index, revision, unix_ms)
+}
+
+/// Returns the index of a base, receipt, part or segment.
 pub(super) fn index_of(name: &str) -> Option<LogIndex> {
     file_name(name).split_once('-').filter(|(index, _)| index.len() == 16)?.0.parse().ok().map(LogIndex)
 }

@@ -24,7 +24,7 @@ use self::keys::{ListedKeys, OwnKeys};
 use self::round::Log;
 use self::upkeep::Upkeep;
 use super::backlog::{Backlog, MemberState, is_in_contact};
-use super::names::{History, KEYS, KeyLink, KeyUse, Point, Segment};
+use super::names::{History, KEYS, KeyLink, KeyUse, Point, Segment, receipt_name};
 use super::object::{Entries, seal};
 use super::reader::Problem;
 use super::requests::{Listing, Reply, Request};
@@ -149,6 +149,7 @@ enum Job {
     AbandonBase,
     /// A failure of the following delays nothing else, because a policy may forbid them.
     CopyKeyLink(History, KeyLink),
+    PutReceipt(Point),
     Inventory,
     ReadPeerClock,
     Delete,
@@ -424,6 +425,7 @@ impl Archiver {
             Job::PutMarker(name) => put(history.join(name), &[]),
             Job::PutKeyLink(link) => put(history.join(&link.name()), &self.own_keys.secret_of(*link)),
             Job::CopyKeyLink(other, link) => put(other.join(&link.name()), &self.own_keys.secret_of(*link)),
+            Job::PutReceipt(at) => put(history.join(&receipt_name(*at)), &[]),
             Job::PutKeyUse(used) => put(history.join(&used.name()), &[]),
             Job::PutSegment(segment, entries) => put(history.join(&segment.name()), &std::mem::take(entries).encode()),
             Job::Audit => self.upkeep.audit_listing().expect(PLANNED).request(history),
@@ -451,6 +453,9 @@ impl Archiver {
         self.failures.take_if(|(failed, _)| *failed == kind && reply.is_some());
         match (job, reply) {
             (Job::CopyKeyLink(history, link), reply) => self.upkeep.link_copied(history, link, reply.is_some()),
+            (Job::PutReceipt(at), Some(_)) => self.upkeep.receipted = at.index,
+            // The next audit tries again.
+            (Job::PutReceipt(_), None) => {}
             (Job::Inventory, Some(Reply::Page(page))) => self.upkeep.full_store.add(page, now, &self.config),
             (Job::Inventory, None) => self.upkeep.full_store.listing = None,
             (Job::AbandonBase, _) => self.upkeep.damaged_bases.count(now),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::read_through::ReadThrough;
 use crate::archive::Point;
-use crate::archive::names::{BASES, Base, History, LOG, PARTS, Segment, index_of};
+use crate::archive::names::{BASES, Base, History, LOG, PARTS, RECEIPTS, Segment, index_of};
 use crate::archive::requests::{Listing, Page, Request};
 use crate::types::LogIndex;
 
@@ -71,10 +71,12 @@ pub(super) struct Deletion {
 }
 
 impl Deletion {
-    /// Older bases go first, so that no base lacks its log or its parts. Those are listed from the `oldest` base,
-    /// because a store may end a listing among earlier delete markers, and then from the start, for leftovers.
+    /// Receipts go first, so that a missing base with a receipt is always a loss. The bases follow, so that none lacks
+    /// its log or its parts. Those are listed from the `oldest` base, because a store may end a listing among earlier
+    /// delete markers, and then from the start, for leftovers.
     pub fn new(oldest: LogIndex, base: Point, kept: Option<ReadThrough>) -> Deletion {
         let order = [
+            Listing::of(RECEIPTS),
             Listing::of(BASES),
             Listing::after(LOG, Segment::prefix(oldest)),
             Listing::of(LOG),

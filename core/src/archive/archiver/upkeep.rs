@@ -74,6 +74,9 @@ pub(super) struct Upkeep {
     /// The newest base that has existed, and the backlog's total size when an audit first listed it.
     newest_base: Option<(Base, Option<u64>)>,
     pub upload: Option<BaseUpload>,
+    /// The base whose receipt is to be stored, and the last one for which that has succeeded.
+    receipt: Option<Point>,
+    pub receipted: LogIndex,
     /// The parts of abandoned bases. They would expire only after later bases, for which they may leave no space.
     abandoned_parts: Vec<String>,
     /// The bases in a row that have needed a damaged value, and the last such value.
@@ -306,6 +309,7 @@ impl Archiver {
                 self.upkeep.reading = Some(self.read_through(&chain));
             }
             if self.writes_log(member) {
+                self.upkeep.receipt = Some(chain.base.at).filter(|at| at.index > self.upkeep.receipted);
                 self.choose_witness(member, audit.newest_ms);
             } else if self.own_keys.active().is_some() && chain.end().index > self.upkeep.probed {
                 self.upkeep.probed = chain.end().index;
@@ -529,6 +533,8 @@ impl Archiver {
         };
         if let Some((history, link)) = upkeep.link_copies.pop() {
             Some(Job::CopyKeyLink(history, link))
+        } else if let Some(at) = upkeep.receipt.take() {
+            Some(Job::PutReceipt(at))
         } else if self.is_flushing {
             None
         } else if upkeep.reading.is_some() && upkeep.failed_gets.is_over(member.now, get_pause, get_pause) {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::{Archive, Objects, Problem};
 use crate::archive::catalog::Catalog;
-use crate::archive::names::{BASES, Base, History, LOG, PARTS, Segment};
+use crate::archive::names::{BASES, Base, History, LOG, PARTS, RECEIPTS, Segment, parse_receipt};
 use crate::archive::requests::MISSING;
 
 /// A second listing ends after this many names if all are known, so that a gap costs one request.
@@ -53,6 +53,24 @@ pub(super) fn list_catalog(objects: &dyn Objects, history: History) -> Result<Ca
 }
 
 impl Archive<'_> {
+    /// Notes each base as a problem that was stored, has not expired, and is gone together with its revisions.
+    ///
+    /// # Errors
+    /// Returns the store's error.
+    pub fn list_receipts(&mut self) -> Result<(), String> {
+        let spans = self.spans();
+        for at in list(self.objects, self.history, RECEIPTS)?.iter().filter_map(|name| parse_receipt(name)) {
+            // A later one may have been stored since the bases were listed.
+            let is_listed = self.catalog.newest.is_some_and(|newest| at.index <= newest.index);
+            if is_listed && !spans.iter().any(|span| (span.bases[0].index..=span.last.index).contains(&at.index)) {
+                let object = self.history.join(&format!("{BASES}/{:016}-*", at.index.0));
+                let what = format!("it is missing; it had revision {}, and has not expired", at.revision);
+                self.problems.push(Problem { object, what });
+            }
+        }
+        Ok(())
+    }
+
     /// Leaves out the bases of which a listing lacks a part, and notes that as a problem.
     ///
     /// # Errors

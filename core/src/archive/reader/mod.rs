@@ -170,11 +170,6 @@ impl<'a> Archive<'a> {
         self.catalog.is_trimmed && self.catalog.first_without_base.is_none()
     }
 
-    /// Returns the end of the first segment that begins after `index`.
-    pub fn first_after(&self, index: LogIndex) -> Option<Point> {
-        self.catalog.segments.iter().find(|segment| segment.after > index).map(|segment| segment.end)
-    }
-
     /// Returns where to look for what precedes this history, if the archive has others.
     pub fn hint_at_other_histories(&self) -> Option<String> {
         let others = self.objects.histories().into_iter().filter(|other| other.trunk() != self.history.trunk());
@@ -187,6 +182,11 @@ impl<'a> Archive<'a> {
     /// Returns a warning if the history has diverged, and the operator has let the cluster continue in a new branch.
     pub fn caveat(&self) -> Option<&'static str> {
         (self.catalog.is_closed && !self.catalog.is_diverged).then_some(TWO_CLUSTERS)
+    }
+
+    /// Returns whether the log is lost or not listed from the newest base on, so that later revisions may be missing.
+    pub fn lacks_log(&self) -> bool {
+        self.catalog.beyond_log.is_some()
     }
 
     /// Returns the restorable ranges, oldest first.

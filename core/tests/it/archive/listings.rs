@@ -65,6 +65,16 @@ fn retention_needs_no_listing_from_the_start_and_its_work_differs_from_a_lost_ba
     assert!(open(&store).has_expired());
     let oldest = open(&store).spans()[0].bases[0].index;
     assert!(names(&store, "parts")[0].contains(&format!("/{:016}-", oldest.0)));
+    let lost_bases = |store: &_| {
+        let mut archive = open(store);
+        archive.list_receipts().unwrap();
+        archive.problems().len()
+    };
+    assert_eq!(lost_bases(&store), 0);
     store.remove(&names(&store, "bases")[0]);
     assert!(!open(&store).has_expired() && open(&store).first_without_base().is_some());
+    assert_eq!(lost_bases(&store), 1);
+    // An interrupted deletion has begun with the receipt.
+    store.remove(&names(&store, "receipts")[0]);
+    assert_eq!(lost_bases(&store), 0);
 }

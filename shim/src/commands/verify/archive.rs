@@ -18,9 +18,6 @@ use crate::recovery::point_in_time::{Archived, describe_bump, describe_selected,
 
 const RETRIES: u32 = 3;
 
-const BASE_UNKNOWN: &str = "cannot tell whether their base was lost, has just expired, or was never stored, as in the \
-                            first seconds of an archive";
-
 /// Reports on each history at `location`.
 pub(super) fn verify(args: &Verify, location: &Location, keyring: &Keyring) -> Result<Verified, String> {
     if !args.other_dirs.is_empty() || args.wal_dir.is_some() {
@@ -45,9 +42,9 @@ pub(super) fn verify(args: &Verify, location: &Location, keyring: &Keyring) -> R
     Ok(Verified { text: reports.join(if args.as_json { "" } else { "\n" }), is_undamaged })
 }
 
-/// Returns whether no object is unusable, and a base leads to the newest one.
+/// Returns whether no object is missing or unusable, and the oldest base leads to the newest object without a gap.
 fn is_whole(archive: &Archive<'_>) -> bool {
-    archive.problems().is_empty() && archive.spans().last().is_some_and(|span| span.then.is_none())
+    archive.problems().is_empty() && archive.spans().first().is_some_and(|span| span.then.is_none())
 }
 
 /// Reads or lists all objects. If retention deletes some meanwhile, it begins again, a few times.
@@ -62,6 +59,7 @@ fn check<'a>(
     let mut retries = 0..RETRIES;
     loop {
         let listed = oldest(&archive);
+        archive.list_receipts()?;
         if lists_only { archive.list_parts() } else { archive.verify() }?;
         let problems = archive.problems();
         if reader.histories.len() == 1
@@ -106,7 +104,7 @@ fn save_state(args: &Verify, file: &Path, reader: &ArchiveReader<'_>, keyring: &
 }
 
 /// Returns the end of the first segment, if it has revisions without a base. Retention deletes a base before its
-/// segments, and the first base follows the first segments, so this is no proof of damage.
+/// segments, and the first base follows the first segments, so only the base's receipt proves a loss.
 fn first_unread(archive: &Archive<'_>) -> Option<Point> {
     let oldest = archive.spans().first()?.bases[0];
     archive.first_without_base().filter(|first| first.revision < oldest.revision)
@@ -118,7 +116,6 @@ fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
     let spans = archive.spans();
     if let Some(first) = first_unread(archive) {
         text += &line("unread", format!("the segments from {} to the oldest base, which restore nothing", at(first)));
-        text += &line("unknown", BASE_UNKNOWN);
     } else if archive.has_expired() {
         text += &line("expired", "earlier bases are deleted with their segments, as retention does it");
     }
@@ -130,13 +127,6 @@ fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
             (_, Some(next)) => line("gap", format!("nothing can be restored until {}{why}", at(next.bases[0]))),
             (_, None) => line("gap", format!("nothing later can be restored until a base follows{why}")),
         };
-        let next = spans.get(number + 1).filter(|_| *then == Some(Break::Gap));
-        if let Some((first, next)) = archive.first_after(last.index).zip(next)
-            && first.revision < next.bases[0].revision
-        {
-            let what = "has not expired; cannot tell whether it was lost, or never stored";
-            text += &line("unknown", format!("a base for the segments from {} {what}", at(first)));
-        }
     }
     text.extend(archive.caveat().map(|caveat| line("warning", caveat)));
     for problem in archive.problems() {
