@@ -108,6 +108,13 @@ def quorum(release: Release, client: Client) -> None:
     client.histories.clear()
     release.apply(replicas=2, restore={"from": "/archive"})
     client.check("restored from the archive")
+    release.apply(replicas=2, restore={"from": ""}, archive={"url": ""})
+    client.check("without the archive")
+    release.scale(0)
+    eventually("the pods end", lambda: not release.pods())
+    release.kubectl(f"delete pvc {SELECTOR}")
+    release.scale(2)
+    check_advice("the ConfigMap of --statefulset-record has the incarnation ID")
 
 
 def values(release: Release, client: Client) -> None:

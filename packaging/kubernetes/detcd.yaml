@@ -19,6 +19,13 @@ metadata:
   name: detcd
   labels: {"app.kubernetes.io/name":"detcd"}
 ---
+# The leader records here that the cluster exists. From then on, pods without volumes bootstrap no empty cluster.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: detcd-record
+  labels: {"app.kubernetes.io/name":"detcd"}
+---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -29,6 +36,10 @@ rules:
   resources: [statefulsets]
   resourceNames: [detcd]
   verbs: [get]
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [detcd-record]
+  verbs: [get, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -139,6 +150,7 @@ spec:
         - --auto-replace
         - --auto-join
         - --statefulset=$(NAMESPACE)/detcd
+        - --statefulset-record=detcd-record
         - --listen-metrics-urls=http://0.0.0.0:2381
         ports:
         - {name: client, containerPort: 2379}

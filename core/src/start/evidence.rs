@@ -32,6 +32,20 @@ pub struct Flags {
     /// With `--statefulset`, the IDs that the flags give the pods which it wants now: none if it cannot be read. All of
     /// them must agree to found a cluster, also those that are no initial members.
     pub pods: Option<Vec<NodeId>>,
+    /// What the archive and the StatefulSet's record say of the cluster that these flags would found.
+    pub record: Record,
+}
+
+/// What a cluster leaves outside its members' disks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Record {
+    /// Nothing, or the flags name no such place.
+    #[default]
+    Blank,
+    /// It has not been read yet, or cannot be.
+    Unread,
+    /// The cluster has been founded before.
+    Exists,
 }
 
 /// What the member's directories hold.
@@ -47,6 +61,8 @@ pub enum Directory {
     Joining(Report),
     /// A member's data.
     Data,
+    /// The same, of a cluster that the member has founded alone and that never had a peer, a key, a user or a lease.
+    Unused,
     /// Data with which the member has halted.
     Unusable(Remains),
     /// The same, because a peer has shown that it lacks what it had acknowledged. Recovery cannot see that.
@@ -130,6 +146,8 @@ pub struct Report {
     pub applied: u64,
     /// Whether a key was ever written, or it has users or leases.
     pub has_writes: bool,
+    /// Whether its cluster has a [dispute](crate::dispute), and so takes no writes.
+    pub is_disputed: bool,
     /// The member list.
     pub members: Vec<Listed>,
 }

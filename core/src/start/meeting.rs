@@ -14,20 +14,36 @@ pub enum Meeting {
     Displaced,
     /// The same, but it has only its bootstrap entries, so it may replace itself.
     Bootstrapped,
+    /// The other member is an initial one that has never joined this cluster, and holds writes under its cluster ID. So
+    /// the founders were wrong to take it for a late one. The cluster raises a [`Dispute`](crate::dispute::Dispute).
+    Disputed,
 }
 
 /// Judges the member of `own` by the report of a peer. Returns `None` if the two are not in conflict.
 pub fn meet(own: &Report, other: &Report) -> Option<Meeting> {
+    let is_disputed = is_disputed_by(own, other);
     if !own.is_apart_from(other) || !other.has_history() {
-        return None;
+        return is_disputed.then_some(Meeting::Disputed);
     }
     let is_at_bootstrap = !own.has_history() && own.applied == own.members.len() as u64;
     match is_claimed(own, other) && !own.has_quorum_beyond(other) {
         true if is_at_bootstrap => Some(Meeting::Bootstrapped),
         true if incarnation::is_from_flags(own.incarnation) => Some(Meeting::Displaced),
+        _ if is_disputed => Some(Meeting::Disputed),
         // A cluster that was restored or forced is meant to differ from its former members, unless they take writes.
         _ => (own.is_from_flags() || other.leader != NodeId(0)).then_some(Meeting::TwoHistories),
     }
+}
+
+/// A cluster that was restored or forced is the operator's choice already. A member that was added has no name until it
+/// starts.
+fn is_disputed_by(own: &Report, other: &Report) -> bool {
+    let has_never_joined = |it: &Listed| !it.name.is_empty() && !it.has_started && it.directory == 0;
+    incarnation::is_from_flags(own.incarnation)
+        && own.cluster == other.cluster
+        && other.has_writes
+        && (own.is_apart_from(other) || other.is_freshly_restored())
+        && own.member(other.from).is_some_and(has_never_joined)
 }
 
 /// Returns whether a pod must be unready, because `other` is another cluster behind the same Service that takes writes.

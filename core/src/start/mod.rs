@@ -11,7 +11,7 @@ mod rules;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-pub use self::evidence::{Answer, Directory, Flags, Listed, Remains, Report};
+pub use self::evidence::{Answer, Directory, Flags, Listed, Record, Remains, Report};
 pub use self::meeting::{Meeting, meet, yields_service};
 pub use self::rules::{Action, Rule};
 use crate::types::NodeId;
@@ -69,7 +69,10 @@ pub fn decide(evidence: &Evidence<'_>) -> Decision {
             Evidence { is_overdue: false, ..*evidence }.in_place_of(*remains, Rule::NoLeader)
         }
         Directory::RolledBack(_) if !flags.forces => Rule::RolledBack.into(),
+        Directory::Unused if !flags.forces && evidence.shows_listed_cluster() => Rule::Unused.into(),
+        Directory::Unused if answers.contains(&Answer::Pending) => Rule::Asking.into(),
         Directory::Data
+        | Directory::Unused
         | Directory::Cloned
         | Directory::Displaced
         | Directory::Diverged
@@ -110,10 +113,25 @@ impl Evidence<'_> {
         self.flags.pods.as_ref().is_none_or(|pods| !pods.is_empty()) && self.answers.iter().all(has_no_data)
     }
 
+    /// Returns whether a peer has just founded the cluster of the flags, and so has sought the evidence against that.
+    pub fn has_founded(&self) -> bool {
+        self.reports().any(|(_, it)| self.is_founding(it))
+    }
+
     /// Returns the listed peer URLs of the member whose unusable data this start may replace. They must be asked, too,
     /// even if the flags advertise them: the data may be a copy, and the member may be running there.
     pub fn own_listed_urls(&self) -> &[String] {
         self.entry_to_replace().map_or(&[], |(_, own)| &own.peer_urls)
+    }
+
+    /// Returns whether a listed peer is in another cluster, or waits to found that of the flags. Without such a peer,
+    /// the flags may only anticipate the members that a cluster of one is about to add.
+    fn shows_listed_cluster(&self) -> bool {
+        self.answers.iter().any(|answer| match answer {
+            Answer::Empty { founds, .. } => *founds == Some(self.flags.cluster) && !self.flags.joins,
+            Answer::Report(_) => true,
+            _ => false,
+        })
     }
 
     /// Returns whether another process answers as that member. This one sends no member list while it starts.
@@ -240,6 +258,13 @@ impl Evidence<'_> {
             Some(pods) if !pods.iter().all(|pod| agreeing.contains(pod)) => Rule::PodsMissing,
             _ if agreeing.len() >= needed => Rule::Agreed,
             _ => Rule::TooFew,
+        };
+        let has_served = self.reports().any(|(_, it)| self.is_founding(it) && it.has_history());
+        let rule = match self.flags.record {
+            // A peer that has founded the cluster has read the record, and may have written it since.
+            Record::Exists if !has_served => Rule::Recorded,
+            Record::Unread if rule == Rule::Agreed && !self.has_founded() => Rule::RecordUnread,
+            _ => rule,
         };
         self.answers.iter().enumerate().find_map(objection).unwrap_or(rule.into())
     }

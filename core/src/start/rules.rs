@@ -11,6 +11,8 @@ pub enum Action {
     Join,
     /// Take the ID of a member that has lost its data.
     Replace,
+    /// Delete data that holds nothing, and decide again.
+    Discard,
     /// Keep asking the peers.
     Wait,
     /// Exit with an error.
@@ -63,6 +65,8 @@ rules! {
     Added "added" Join "a peer lists this member as added";
     LateFounder "late-founder" Join "a peer lists this member as an initial one that has never started";
     LostData "lost-data" Replace "a peer has seen this member start, and it has `--auto-replace`";
+    Unused "unused" Discard
+        "the member has only run alone, holds no writes, and a listed peer is in or about to found another cluster";
     Asking "asking" Wait "the first request to a peer is still open";
     TooFew "too-few" Wait "too few initial members agree to found the cluster";
     PodsMissing "pods-missing" Wait "not every pod of `--statefulset` has agreed to found the cluster";
@@ -70,6 +74,8 @@ rules! {
     OtherCluster "other-cluster" Wait "a peer has the data of another cluster (cluster ID mismatch)";
     ClusterExists "cluster-exists" Wait
         "this directory or a peer has belonged to a cluster, and no peer has sent its member list yet";
+    Recorded "recorded" Wait "the archive or the StatefulSet's record shows that this cluster was founded before";
+    RecordUnread "record-unread" Wait "the initial members agree, but the archive or that record has not been read";
     AddsItself "adds-itself" Wait "the cluster does not list this member, which has `--auto-join` and asks to be added";
     NotListed "not-listed" Wait "the cluster does not list this member yet";
     NoList "no-list" Wait "the member may only join, and no peer has sent a member list yet";

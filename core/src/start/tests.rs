@@ -99,7 +99,7 @@ fn directories() -> Vec<Directory> {
     let mut all = vec![Directory::Empty, Directory::Lost, Directory::WithoutWal, Directory::Data, Directory::Displaced];
     all.extend(saved.map(|(report, from)| Directory::Joining(Report { from, ..leaderless(report) })));
     all.extend(remains.into_iter().flat_map(|it| [Directory::Unusable(it), Directory::Unpaired(it)]));
-    all.extend([Directory::RolledBack(own), Directory::Diverged, Directory::Cloned]);
+    all.extend([Directory::RolledBack(own), Directory::Diverged, Directory::Cloned, Directory::Unused]);
     all
 }
 
@@ -122,14 +122,18 @@ fn broken(evidence: &Evidence<'_>, votes: &[Vote], decision: Decision) -> Option
     let agreeing = 1 + votes.iter().filter(|vote| **vote == Vote::Agrees).count();
     let has_founder = answers.iter().filter_map(Answer::report).any(|it| it.cluster == OURS && !it.has_writes);
     let agrees = |pod: &NodeId| *pod == OWN || votes.get(pod.0 as usize - 2) == Some(&Vote::Agrees);
+    let mut founded = answers.iter().zip(votes).filter(|(_, vote)| **vote == Vote::Agrees).flat_map(|it| it.0.report());
+    let is_record_passed =
+        flags.record == Record::Blank || founded.any(|it| flags.record == Record::Unread || it.has_history());
     let should_found = *directory == Directory::Empty
         && !flags.joins
         && !votes.contains(&Vote::Objects)
         && (has_founder || !answers.contains(&Answer::Pending))
+        && is_record_passed
         && flags.pods.as_ref().is_none_or(|pods| pods.contains(&OWN) && pods.iter().all(agrees))
         && if flags.requires_all { agreeing == flags.founders } else { 2 * agreeing > flags.founders };
     let may_give_up = match directory {
-        Directory::Data | Directory::Displaced | Directory::Diverged | Directory::Cloned => false,
+        Directory::Data | Directory::Unused | Directory::Displaced | Directory::Diverged | Directory::Cloned => false,
         Directory::Unusable(remains) | Directory::Unpaired(remains) | Directory::RolledBack(remains) => {
             (flags.replaces_itself && !flags.forces)
                 && remains.directory != Some(103)
@@ -165,6 +169,12 @@ fn broken(evidence: &Evidence<'_>, votes: &[Vote], decision: Decision) -> Option
             "it replaces only itself, and only with the flag",
             action != Action::Replace || flags.replaces_itself && own.is_some_and(|own| own.name == flags.name),
         ),
+        (
+            "it discards only unused data, and only for a peer that answers",
+            action != Action::Discard
+                || *directory == Directory::Unused
+                    && (votes.contains(&Vote::Agrees) || answers.iter().any(|it| it.report().is_some())),
+        ),
         ("it gives up what it has only on proof", !enters || may_give_up),
         ("a newer list wins", !enters || same_history().all(|it| Some(it.applied) <= report.map(|it| it.applied))),
         ("a former member helps no founder", !enters || !has_belonged || report.is_some_and(|it| it.has_writes)),
@@ -195,6 +205,8 @@ fn all_inputs_keep_the_invariants_and_reach_all_rules() {
             let sizes = [0..0, 2..4, 1..2, 1..4].into_iter().filter(|_| adds_itself && choice.len() <= 2);
             let mut all: Vec<_> =
                 sizes.map(|it| Flags { pods: Some(it.map(NodeId).collect()), ..plain.clone() }).collect();
+            let records = [Record::Unread, Record::Exists].into_iter().filter(|_| bits < 4 && choice.len() <= 2);
+            all.extend(records.map(|record| Flags { record, ..plain.clone() }));
             all.push(plain);
             for (flags, directory) in all.iter().flat_map(|flags| directories.iter().map(move |it| (flags, it))) {
                 let evidence = Evidence { flags, directory, answers: &answers, is_overdue };
@@ -314,6 +326,29 @@ fn only_a_quorum_that_its_cluster_never_bound_stops_a_member() {
     assert_eq!(meet(&Report { from: OWN, ..genesis(OTHER) }, &started()), Some(Meeting::Bootstrapped));
     let reused = running(20, Some(Listed { id: ADDED, name: "another".into(), ..listed(1, true) }));
     assert_eq!(meet(&Report { from: OWN, ..cluster(1, 1) }, &reused), Some(Meeting::TwoHistories));
+}
+
+#[test]
+fn only_an_initial_member_that_never_joined_and_holds_writes_disputes_a_cluster_from_flags() {
+    let founded = |third: Listed| Report { members: vec![listed(1, true), listed(2, true), third], ..started() };
+    let own = founded(listed(3, false));
+    let holder = Report { from: NodeId(3), incarnation: new_id(1 << 9, true, true), ..leaderless(started()) };
+    let restored = Report { from: NodeId(3), has_writes: true, ..genesis(OURS) };
+    for other in [&holder, &recovered(OURS, holder.clone()), &restored] {
+        assert_eq!(meet(&own, other), Some(Meeting::Disputed));
+    }
+    let harmless = [
+        (&own, Report { has_writes: false, ..holder.clone() }),
+        (&own, Report { cluster: OTHER, ..holder.clone() }),
+        (&own, Report { from: NodeId(4), ..holder.clone() }),
+        (&own, Report { from: NodeId(3), ..own.clone() }),
+        (&founded(listed(3, true)), holder.clone()),
+        (&founded(Listed { name: String::new(), ..listed(3, false) }), holder.clone()),
+        (&recovered(OURS, own.clone()), holder.clone()),
+    ];
+    for (own, other) in harmless {
+        assert_ne!(meet(own, &other), Some(Meeting::Disputed), "{own:?} meets {other:?}");
+    }
 }
 
 #[test]

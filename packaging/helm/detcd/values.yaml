@@ -19,7 +19,7 @@ image:
 replicas: 3
 # The first pods, which bootstrap the cluster once all pods have answered that they are empty. The others join.
 founders: 3
-# If false, the pods never bootstrap an empty cluster, not even after all their volumes are lost.
+# If false, the pods never bootstrap an empty cluster, not even in a new installation.
 bootstrap: true
 # How long a surplus pod may wait for its removal.
 terminationGracePeriodSeconds: 300
@@ -28,7 +28,8 @@ terminationGracePeriodSeconds: 300
 minReadySeconds: 35
 
 rbac:
-  # Creates a Role with which the members get their StatefulSet. Without that right, they neither bootstrap nor shrink.
+  # Creates a Role with which the members get their StatefulSet, and get and patch the ConfigMap NAME-record. Without
+  # those rights, they neither bootstrap nor shrink.
   create: true
 # An existing service account. Otherwise rbac.create creates one.
 serviceAccountName: ""

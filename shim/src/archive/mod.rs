@@ -8,23 +8,23 @@ mod endpoint;
 mod failure;
 mod http;
 mod listing;
-mod predecessor;
 mod profile;
 mod proxy;
 mod reading;
 mod retry;
 mod store;
 mod task;
+pub(crate) mod witness;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use detcd_core::Instant;
-use detcd_core::archive::{ArchiveConfig, Archiver, Backlog, History, MemberState};
+use detcd_core::archive::{ArchiveConfig, Archiver, Backlog, MemberState};
 use detcd_core::encryption::{Entropy, Keyring};
-use detcd_core::types::{LogIndex, Revision};
+use detcd_core::types::LogIndex;
 use tokio::sync::{oneshot, watch};
 
 use self::demands::Demands;
@@ -62,7 +62,6 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The end of the backlog that the node's thread fills.
 pub struct Feed {
     backlog: Arc<Mutex<Backlog>>,
-    first_revision: Arc<OnceLock<Revision>>,
     applied: LogIndex,
     recorded_at: Instant,
 }
@@ -70,8 +69,6 @@ pub struct Feed {
 /// An archiver that has not started yet.
 pub(crate) struct Prepared {
     host: Host,
-    location: Location,
-    first_revision: Arc<OnceLock<Revision>>,
     store: Store,
     archiver: Archiver,
     backlog: Arc<Mutex<Backlog>>,
@@ -100,9 +97,6 @@ impl Feed {
             self.applied = step.view.applied();
             self.recorded_at = step.began;
             let Step { began: now, view, status, .. } = *step;
-            if History::of(view).is_some() {
-                self.first_revision.get_or_init(|| view.revision());
-            }
             let member =
                 MemberState { now, unix_ms: unix_ms(), view, status, is_memory_scarce: step.node.is_memory_scarce() };
             lock(&self.backlog).record(step.outputs, &member);
@@ -137,24 +131,11 @@ impl Prepared {
         tracing::info!(url = %location, "buffer-bytes" = bytes_max, "continuous backup is enabled");
         let poll_interval = (lag_max / POLLS_PER_LAG).min(Duration::from_secs(1));
         let backlog = Arc::new(Mutex::new(Backlog::new(bytes_max)));
-        Ok(Prepared {
-            host: host.clone(),
-            location: location.clone(),
-            first_revision: Arc::default(),
-            store,
-            archiver,
-            backlog,
-            poll_interval,
-        })
+        Ok(Prepared { host: host.clone(), store, archiver, backlog, poll_interval })
     }
 
     pub(crate) fn feed(&self) -> Feed {
-        Feed {
-            backlog: Arc::clone(&self.backlog),
-            first_revision: Arc::clone(&self.first_revision),
-            applied: LogIndex(0),
-            recorded_at: Instant::default(),
-        }
+        Feed { backlog: Arc::clone(&self.backlog), applied: LogIndex(0), recorded_at: Instant::default() }
     }
 
     /// Starts the archiver on a thread of its own, so that compression and hashing delay no request.
@@ -167,7 +148,7 @@ impl Prepared {
     ) -> io::Result<Archiving> {
         let (stop, stops) = watch::channel(false);
         let (running, ended) = oneshot::channel();
-        let Prepared { host, location, first_revision, store, archiver, backlog, poll_interval } = self;
+        let Prepared { host, store, archiver, backlog, poll_interval } = self;
         let (queue, demands) = Demands::new();
         let executor = Executor { store, calls: Arc::clone(calls), dialer: dialer.clone() };
         let mut task = Task {
@@ -177,8 +158,6 @@ impl Prepared {
             metrics,
             poll_interval,
             demands,
-            uncompared: Some(location),
-            first_revision,
             errors: BTreeMap::new(),
         };
         host.dedicated_with_io("archive", async move {

@@ -1,20 +1,18 @@
 //! Executes the archiver's requests, and reports its findings.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use detcd_core::Instant;
-use detcd_core::archive::{Archiver, Backlog, Event, Health, History, MemberState, Page, Reply, Request};
+use detcd_core::archive::{Archiver, Backlog, Event, Health, MemberState, Page, Reply, Request};
 use detcd_core::encryption::Keyring;
-use detcd_core::types::Revision;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use super::demands::{Demands, Progress};
 use super::store::Store;
-use super::{format_time, lock, predecessor, unix_ms};
-use crate::config::location::Location;
+use super::{format_time, lock, unix_ms};
 use crate::driver::calls::Calls;
 use crate::metrics::ArchiveMetrics;
 use crate::os::urls::Url;
@@ -40,10 +38,6 @@ pub(super) struct Task {
     pub metrics: ArchiveMetrics,
     pub poll_interval: Duration,
     pub demands: Demands,
-    /// The archive, until its histories have been listed.
-    pub uncompared: Option<Location>,
-    /// The member's first revision in its history. Clients may have written more when the store first answers.
-    pub first_revision: Arc<OnceLock<Revision>>,
     /// For each kind of request that fails, the last error and when one was logged.
     pub errors: BTreeMap<&'static str, (String, Option<Instant>)>,
 }
@@ -122,9 +116,6 @@ impl Task {
             if self.observe(true) {
                 let request = self.archiver.request();
                 let reply = self.execute(executor, request).await;
-                if let Some(Reply::Histories(histories)) = &reply {
-                    self.compare_if_new(histories);
-                }
                 self.archiver.complete(self.calls.host().now(), reply);
             } else if is_flushing && self.archiver.is_retrying() {
                 self.calls.host().sleep(self.poll_interval).await;
@@ -133,15 +124,6 @@ impl Task {
             } else {
                 self.calls.host().within(self.poll_interval, stops.changed()).await;
             }
-        }
-    }
-
-    /// Compares the member's history with the previous one, if the archive has only others.
-    fn compare_if_new(&mut self, histories: &[History]) {
-        let Some((location, own)) = self.uncompared.take().zip(self.archiver.history()) else { return };
-        if !histories.is_empty() && histories.iter().all(|other| other.trunk() != own.trunk()) {
-            let revision = *self.first_revision.get_or_init(|| self.calls.view().revision());
-            predecessor::compare(self.calls.host(), location, own, revision);
         }
     }
 

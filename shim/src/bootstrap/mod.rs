@@ -8,6 +8,8 @@ pub(crate) mod etcdutl;
 pub(crate) mod force_new_cluster;
 pub(crate) mod initial_cluster;
 pub(crate) mod join;
+mod record;
 mod restore;
 pub(crate) mod start;
 mod survey;
+mod unused;

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use detcd_core::start::{Action, Answer, Decision, Directory, Evidence, Flags, JOIN_TIMEOUT, Rule, decide};
-use detcd_core::types::{LogIndex, NodeId};
-use detcd_core::{HaltReason, NodeConfig};
+use detcd_core::types::{ClusterId, LogIndex, NodeId};
+use detcd_core::{HaltReason, NodeConfig, Readiness};
 use tokio::sync::Notify;
 
 use super::error::StartError;
 use super::initial_cluster::list;
 use super::join::{JoinError, Joining};
 use super::survey::{Survey, answers_at_listed_url};
-use super::{directory, etcdutl, force_new_cluster, restore};
+use super::{directory, etcdutl, force_new_cluster, restore, unused};
 use crate::config::{Config, ids};
 use crate::disk::{DataDir, Marker, database_copy, wal_dir};
 use crate::driver::{End, Published};
@@ -26,7 +26,7 @@ use crate::peers::{Dialer, Starting, request_addition};
 /// The pause after a request to add this member, whose refusal each peer logs.
 const ADDITION_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a sole founder listens for members that know it, which dial it every 500 ms. If one does, it may take
+/// How long a founder listens for members that know it, which dial it every 500 ms. If one does, it may take
 /// longer to send its member list.
 const LISTEN_TIME: Duration = Duration::from_millis(700);
 const LISTEN_TIME_MAX: Duration = Duration::from_secs(3);
@@ -61,7 +61,11 @@ impl Start {
         {
             survey.follow_stateful_set().await;
         }
-        let (rule, joining) = self.decide(&mut survey).await?;
+        if Marker::Discarding.is_set(&config.data_dir) {
+            unused::discard(config, &dialer.host)?;
+        }
+        let is_unused = || unused::is_unused(config, &node, &keys.keyring());
+        let (rule, joining) = self.decide(&mut survey, is_unused).await?;
         let founding = &config.with_wanted_founders(&survey.wanted);
         if let Some(set) = &config.stateful_set {
             (node.cluster_id, node.members) = founding.members();
@@ -96,7 +100,11 @@ impl Start {
 
     /// Returns the first rule that neither waits nor refuses, and the member list with which the member joins or has
     /// joined.
-    async fn decide(&self, survey: &mut Survey<'_>) -> Result<(Rule, Option<Joining>), StartError> {
+    async fn decide(
+        &self,
+        survey: &mut Survey<'_>,
+        is_unused: impl Fn() -> bool,
+    ) -> Result<(Rule, Option<Joining>), StartError> {
         let Start { config, dialer: Dialer { host, .. }, .. } = self;
         if config.replaces_itself && config.other_peer_urls().is_empty() && config.stateful_set.is_none() {
             tracing::warn!("--auto-replace has no effect, because --initial-cluster names no other member");
@@ -105,9 +113,11 @@ impl Start {
         let mut logged = Repeated::default();
         let mut addition = (None, host.now());
         let began = host.now();
+        let mut was_unused = is_unused();
         loop {
             // Each time, because a volume may be mounted while the member waits.
             let (directory, saved) = directory::inspect(config)?;
+            let directory = if was_unused && directory == Directory::Data { Directory::Unused } else { directory };
             if !matches!(directory, Directory::Unpaired(_)) {
                 force_new_cluster::check(config)?;
             }
@@ -129,8 +139,8 @@ impl Start {
                 survey.next().await;
                 continue;
             }
-            if reason == Rule::Agreed && survey.urls.is_empty() && self.must_listen(host.now() - began) {
-                host.sleep(LISTEN_PAUSE).await;
+            if self.must_listen(reason, &evidence, host.now() - began) {
+                host.within(LISTEN_PAUSE, survey.next()).await;
                 continue;
             }
             if reason != waiting.0 {
@@ -142,17 +152,21 @@ impl Start {
                 addition =
                     (self.add_self(&survey.urls, &survey.answers, decision).await.err(), host.now() + ADDITION_PAUSE);
             }
-            let has_asked = survey.answers.iter().any(|it| *it != Answer::Pending) && rule != Rule::Asking;
-            let peers = has_asked.then(|| survey.describe());
-            let error = addition.0.as_deref().filter(|_| rule == Rule::AddsItself);
-            if logged.due(Some(format!("{rule:?} {peers:?} {error:?}")), host.now()).is_some() {
-                log(rule, peers.as_deref(), error);
-                if rule == Rule::OtherCluster {
-                    survey.log_other_clusters(flags.cluster);
-                }
-            }
+            self.log_if_due(&mut logged, rule, survey, addition.0.as_deref(), flags.cluster);
             match rule.action() {
+                Action::Resume if directory == Directory::Unused => {
+                    self.starting.announce(config, &Directory::Data, false);
+                    return Ok((rule, saved));
+                }
                 Action::Resume | Action::Found => return Ok((rule, saved)),
+                Action::Discard => {
+                    // Once more, because of such a mount.
+                    if is_unused() {
+                        unused::discard(config, host)?;
+                    }
+                    was_unused = false;
+                    continue;
+                }
                 Action::Join | Action::Replace => {
                     let list = decision.peer.and_then(|peer| survey.lists.swap_remove(peer).ok());
                     let (list, own) = list.zip(decision.member).expect("a member list has decided");
@@ -165,21 +179,56 @@ impl Start {
                     }
                     return Err(self.refuse(decision, &evidence, survey));
                 }
-                Action::Wait
-                    if matches!(rule, Rule::TooFew | Rule::PodsMissing | Rule::OtherCluster | Rule::ClusterExists) =>
-                {
-                    self.waits_to_found.notify_one();
-                }
-                // The flags may list too few members to show a quorum.
-                Action::Wait if rule == Rule::NoLeader => {
-                    let report = decision.peer.and_then(|peer| survey.answers[peer].report());
-                    let others = report.iter().flat_map(|it| &it.members).filter(|it| Some(it.id) != decision.member);
-                    let urls = Vec::from_iter(others.flat_map(|it| &it.peer_urls).flat_map(|url| Url::parse(url)));
-                    survey.add(urls.into_iter());
-                }
-                Action::Wait => {}
+                Action::Wait => self.prepare_to_wait(decision, flags, survey),
             }
             survey.next().await;
+        }
+    }
+
+    /// Logs `rule`, if its evidence has changed or a reminder is due. `refusal` is why the last addition has failed.
+    fn log_if_due(
+        &self,
+        logged: &mut Repeated,
+        rule: Rule,
+        survey: &Survey<'_>,
+        refusal: Option<&str>,
+        cluster: ClusterId,
+    ) {
+        let has_asked = survey.answers.iter().any(|it| *it != Answer::Pending) && rule != Rule::Asking;
+        let peers = has_asked.then(|| survey.describe());
+        let error = match rule {
+            Rule::AddsItself => refusal,
+            Rule::Recorded | Rule::RecordUnread => survey.record.1.as_deref(),
+            _ => None,
+        };
+        if logged.due(Some(format!("{rule:?} {peers:?} {error:?}")), self.dialer.host.now()).is_some() {
+            log(rule, peers.as_deref(), error);
+            if rule == Rule::OtherCluster {
+                survey.log_other_clusters(cluster);
+            }
+        }
+    }
+
+    /// Asks for the further evidence that may end the wait for `decision`.
+    fn prepare_to_wait(&self, decision: Decision, flags: &Flags, survey: &mut Survey<'_>) {
+        match decision.rule {
+            Rule::TooFew | Rule::PodsMissing | Rule::OtherCluster | Rule::ClusterExists => {
+                self.waits_to_found.notify_one();
+            }
+            Rule::Recorded | Rule::RecordUnread => {
+                if survey.record.1.is_some() {
+                    self.waits_to_found.notify_one();
+                }
+                survey.read_record(flags.cluster);
+            }
+            // The flags may list too few members to show a quorum.
+            Rule::NoLeader => {
+                let report = decision.peer.and_then(|peer| survey.answers[peer].report());
+                let others = report.iter().flat_map(|it| &it.members).filter(|it| Some(it.id) != decision.member);
+                let urls = Vec::from_iter(others.flat_map(|it| &it.peer_urls).flat_map(|url| Url::parse(url)));
+                survey.add(urls.into_iter());
+            }
+            _ => {}
         }
     }
 
@@ -194,11 +243,19 @@ impl Start {
         Ok(lapses)
     }
 
-    /// Returns whether a founder that has nobody to ask waits, in case it has lost the data of a cluster that has
-    /// grown since. A member at the default peer URL has no peers on other machines.
-    fn must_listen(&self, elapsed: Duration) -> bool {
+    /// Returns whether a member that may found a cluster by `rule` first waits to be dialled. It may have lost the data
+    /// of a cluster whose members have changed since. An unused member waits as long for the peers that start with it.
+    fn must_listen(&self, rule: Rule, evidence: &Evidence<'_>, elapsed: Duration) -> bool {
         let time = if self.starting.awaits_list() { LISTEN_TIME_MAX } else { LISTEN_TIME };
-        elapsed < time && list(self.config.advertised_peer_urls()) != "http://localhost:2380"
+        // A sole member at the default peer URL has no peers on other machines.
+        let is_local =
+            evidence.answers.is_empty() && list(self.config.advertised_peer_urls()) == "http://localhost:2380";
+        let would_found = match rule {
+            Rule::Agreed => !evidence.has_founded() && !is_local,
+            Rule::HasData => *evidence.directory == Directory::Unused,
+            _ => false,
+        };
+        would_found && elapsed < time
     }
 
     /// Asks the members of the cluster that `decision` has chosen to add this one, until one does.
@@ -257,6 +314,30 @@ impl Start {
         End::Halted(reason)
     }
 
+    /// Keeps the question open while an unused member serves alone, although its flags list others. Returns if its next
+    /// start would make way for their cluster.
+    pub async fn unused_outdated(&self, published: &Published) {
+        let mut survey = Survey::new(self);
+        let flags = &flags(&self.config, &survey);
+        while self.config.expects_peers() && !self.config.forces_new_cluster {
+            survey.next().await;
+            let view = published.view();
+            // Its log may not have been applied yet.
+            if published.status().borrow().readiness != Readiness::Ready && view.members().count() <= 1 {
+                continue;
+            }
+            let evidence =
+                Evidence { flags, directory: &Directory::Unused, answers: &survey.answers, is_overdue: false };
+            if !view.is_unused() {
+                break;
+            } else if decide(&evidence).rule == Rule::Unused {
+                return;
+            }
+        }
+        drop(survey);
+        std::future::pending().await
+    }
+
     /// Keeps the question open while a joining member has no snapshot. Returns if its next start would turn to another
     /// cluster, as after a force or a restore.
     pub async fn join_outdated(&self, published: &Published) {
@@ -309,6 +390,7 @@ fn flags(config: &Config, survey: &Survey<'_>) -> Flags {
         replaces_itself: config.replaces_itself,
         adds_itself: config.adds_itself,
         forces: config.forces_new_cluster && !Marker::Forced.is_set(&config.data_dir),
+        record: survey.record.0,
         pods: config
             .stateful_set
             .as_ref()
@@ -321,6 +403,8 @@ fn log(rule: Rule, peers: Option<&str>, error: Option<&str>) {
     let reason = rule.evidence();
     let (is_usual, message) = match rule {
         Rule::LostData => (false, "this member has lost its data; replacing it"),
+        Rule::Unused => (false, "this member has only run alone, and holds nothing; deleting its files"),
+        Rule::RecordUnread if error.is_none() => (true, "waiting to start"),
         Rule::NotReplaceable => (false, "cannot replace this member's data; trying it again"),
         Rule::AddsItself | Rule::NotListed | Rule::NoList => (false, "failed to get cluster response"),
         _ if rule.action() == Action::Wait => {
@@ -346,6 +430,10 @@ fn hint(rule: Rule) -> Option<String> {
              {FORCE_ADVICE}; to found a new cluster instead, stop all members, and empty their data directories, \
              including member/unusable"
         ),
+        Rule::Recorded => "mount this member's volume, or restore the cluster with --restore-from; to start an empty \
+            cluster, give another --initial-cluster-token or --archive-url, or empty the ConfigMap"
+            .into(),
+        Rule::RecordUnread => "let this member read --archive-url and the ConfigMap of --statefulset-record".into(),
         Rule::AddsItself => "give all members --auto-join, and start or remove those that are down".into(),
         Rule::NotListed => "add this member with `etcdctl member add`".into(),
         Rule::NoList => "start the other members, or list one that runs in --initial-cluster".into(),

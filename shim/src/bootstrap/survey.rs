@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use detcd_core::StoreView;
 use detcd_core::scaling::Size;
-use detcd_core::start::Answer;
+use detcd_core::start::{Answer, Record};
 use detcd_core::types::{ClusterId, NodeId};
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use super::initial_cluster::same_urls;
+use super::record;
 use super::start::Start;
 use crate::config::Config;
 use crate::os::urls::Url;
@@ -21,6 +22,8 @@ use crate::peers::{MemberList, Starting, ask_for_members, log_cluster_mismatch, 
 const PAUSE: Duration = Duration::from_millis(200);
 /// The pause between two reads of the StatefulSet.
 const API_PAUSE: Duration = Duration::from_secs(1);
+/// The pause between two reads of the record.
+const RECORD_PAUSE: Duration = Duration::from_secs(2);
 /// How long a member that has halted waits for an answer from its own listed URL, which delays its exit.
 const LISTED_URL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -35,6 +38,9 @@ pub(super) struct Survey<'a> {
     /// The ordinals that `--statefulset` wants, by the latest attempt to read it.
     pub wanted: Range<u32>,
     reading: Option<BoxFuture<'a, Size>>,
+    /// The latest result of [`record::read`].
+    pub record: (Record, Option<String>),
+    reading_record: Option<BoxFuture<'a, (Record, Option<String>)>>,
     start: &'a Start,
     requests: FuturesUnordered<BoxFuture<'a, (usize, Reply)>>,
 }
@@ -49,6 +55,8 @@ impl<'a> Survey<'a> {
             lists: Vec::new(),
             wanted: 0..0,
             reading: None,
+            record: (if record::is_named(start) { Record::Unread } else { Record::Blank }, None),
+            reading_record: None,
             start,
             requests,
         };
@@ -71,6 +79,18 @@ impl<'a> Survey<'a> {
             dialer.host.sleep(API_PAUSE).await;
             set.size().await
         }));
+    }
+
+    /// Reads the record of `cluster`, unless that is under way. A repeated read begins with a pause.
+    pub fn read_record(&mut self, cluster: ClusterId) {
+        let start = self.start;
+        let pause = if self.record.1.is_some() { RECORD_PAUSE } else { Duration::ZERO };
+        self.reading_record.get_or_insert_with(|| {
+            Box::pin(async move {
+                start.dialer.host.sleep(pause).await;
+                record::read(start, cluster).await
+            })
+        });
     }
 
     pub fn add(&mut self, urls: impl Iterator<Item = Url>) {
@@ -102,6 +122,11 @@ impl<'a> Survey<'a> {
         let (peer, reply) = tokio::select! {
             biased;
             Some(size) = OptionFuture::from(self.reading.as_mut()) => return self.resize(&size),
+            Some(record) = OptionFuture::from(self.reading_record.as_mut()) => {
+                self.record = record;
+                self.reading_record = None;
+                return;
+            }
             Some(answered) = self.requests.next() => answered,
             else => return std::future::pending().await,
         };

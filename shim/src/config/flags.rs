@@ -122,6 +122,9 @@ flags! {
     "statefulset", "",
         "NAMESPACE/NAME of the Kubernetes StatefulSet whose replicas set the cluster's size. Bootstrap waits for all \
          its pods, and the leader removes the members of surplus pods. Requires --auto-join";
+    "statefulset-record", "",
+        "Name of a ConfigMap beside the StatefulSet, in which the leader records that the cluster exists. While it \
+         says so, empty pods bootstrap no cluster";
     "kubernetes-api-url", "",
         "URL of the Kubernetes API, for --statefulset. Defaults to the address in the pod's environment";
     "kubernetes-credentials-dir", "/var/run/secrets/kubernetes.io/serviceaccount",

@@ -8,6 +8,7 @@ use super::{Config, ConfigError, invalid, switch, text};
 use crate::os::urls::Url;
 
 const FLAG: &str = "statefulset";
+const RECORD_FLAG: &str = "statefulset-record";
 const API_FLAG: &str = "kubernetes-api-url";
 /// The flag that names the directory with the token and the CA.
 pub(crate) const CREDENTIALS_FLAG: &str = "kubernetes-credentials-dir";
@@ -18,6 +19,8 @@ pub struct StatefulSetConfig {
     pub(crate) api: Url,
     /// The path of the object in the API.
     pub(crate) path: String,
+    /// The path of the ConfigMap that records the cluster's first start.
+    pub(crate) record_path: Option<String>,
     /// The directory with the files `token` and `ca.crt`.
     pub(crate) credentials: PathBuf,
     /// This member's ordinal.
@@ -32,7 +35,7 @@ pub struct StatefulSetConfig {
 impl StatefulSetConfig {
     pub(super) fn new(given: &FlagValues, advertised: &[Url]) -> Result<Option<StatefulSetConfig>, ConfigError> {
         let Some(object) = given.get(FLAG) else {
-            let unused = [API_FLAG, CREDENTIALS_FLAG].into_iter().find(|flag| given.get(flag).is_some());
+            let unused = [RECORD_FLAG, API_FLAG, CREDENTIALS_FLAG].into_iter().find(|flag| given.get(flag).is_some());
             return unused.map_or(Ok(None), |flag| Err(invalid(flag, "requires --statefulset")));
         };
         let is_name = |it: &str| !it.is_empty() && it.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
@@ -40,6 +43,10 @@ impl StatefulSetConfig {
         let (namespace, set) = parts.ok_or_else(|| invalid(FLAG, format!("must be NAMESPACE/NAME, got {object:?}")))?;
         if !switch(given, "auto-join")? || given.get("initial-cluster").is_none() {
             return Err(invalid(FLAG, "requires --auto-join and --initial-cluster"));
+        }
+        let record = given.get(RECORD_FLAG);
+        if let Some(name) = record.filter(|name| !is_name(name)) {
+            return Err(invalid(RECORD_FLAG, format!("must be the name of a ConfigMap, got {name:?}")));
         }
         let name = text(given, "name");
         let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
@@ -50,6 +57,7 @@ impl StatefulSetConfig {
         Ok(Some(StatefulSetConfig {
             api: api_url(given)?,
             path: format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{set}"),
+            record_path: record.map(|name| format!("/api/v1/namespaces/{namespace}/configmaps/{name}")),
             credentials: text(given, CREDENTIALS_FLAG).into(),
             ordinal,
             stem: stem.into(),

@@ -32,6 +32,8 @@ pub(crate) enum Marker {
     Diverged,
     /// The data is being moved aside, after which the member joins its cluster.
     Replacing,
+    /// The files of an unused member are being deleted, after which the directory is empty.
+    Discarding,
     /// `detcd restore` is running, or was interrupted.
     Restoring,
 }
@@ -47,6 +49,7 @@ impl Marker {
             Marker::RolledBack => "member/rolled-back",
             Marker::Diverged => "member/diverged",
             Marker::Replacing => "member/replacing",
+            Marker::Discarding => "member/discarding",
             Marker::Restoring => "member/restoring",
         })
     }

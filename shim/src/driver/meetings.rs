@@ -1,15 +1,16 @@
 //! Records meetings with members of other clusters, as [`detcd_core::start::meet`] judges them.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use detcd_core::start::{Listed, Meeting, Report, meet, yields_service};
 use detcd_core::types::NodeId;
 use detcd_core::{HaltReason, Instant};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::config::stateful_set::StatefulSetConfig;
-use crate::logging::advice::LEAVE_WRONG_CLUSTER;
+use crate::logging::advice::{Impasse, LEAVE_WRONG_CLUSTER};
 use crate::logging::limited;
 use crate::os::urls::Url;
 
@@ -21,6 +22,7 @@ const PROBED_MEMBERS_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub struct Meetings {
     state: watch::Sender<State>,
+    holder_met: Notify,
     /// Set with `--statefulset`, whose pods share a Service.
     pub stateful_set: OnceLock<StatefulSetConfig>,
 }
@@ -34,15 +36,23 @@ struct State {
     others: Vec<Vec<Url>>,
     yielded_at: Option<Instant>,
     halt: Option<HaltReason>,
+    /// The reports of the members that dispute this cluster, until they are taken.
+    holders: BTreeMap<NodeId, Report>,
 }
 
 impl Meetings {
     pub(crate) fn record(&self, now: Instant, own: &Report, other: &Report) {
-        let halt = match meet(own, other) {
-            None => return,
-            Some(Meeting::TwoHistories) => None,
-            Some(Meeting::Displaced) => Some(HaltReason::Displaced { by: other.from }),
-            Some(Meeting::Bootstrapped) => Some(HaltReason::Bootstrapped { by: other.from }),
+        let Some(meeting) = meet(own, other) else { return };
+        let halt = match meeting {
+            Meeting::TwoHistories | Meeting::Disputed => None,
+            Meeting::Displaced => Some(HaltReason::Displaced { by: other.from }),
+            Meeting::Bootstrapped => Some(HaltReason::Bootstrapped { by: other.from }),
+        };
+        let next_step = match meeting {
+            Meeting::Disputed => Impasse::Disputed(other.from).advice(),
+            // The holder's side must name the same commands.
+            _ if meet(other, own) == Some(Meeting::Disputed) => Impasse::Disputed(own.from).advice(),
+            _ => LEAVE_WRONG_CLUSTER.into(),
         };
         limited!(
             30,
@@ -50,7 +60,7 @@ impl Meetings {
             "remote-peer-id" = %other.from,
             "remote-peer-urls" = other.member(other.from).map(|it| it.peer_urls.join(",")),
             "remote-peer-cluster-id" = %other.cluster,
-            "next-step" = LEAVE_WRONG_CLUSTER,
+            "next-step" = next_step,
             "met a member of another cluster"
         );
         let urls_of = |member: &Listed| Vec::from_iter(member.peer_urls.iter().flat_map(|it| Url::parse(it)));
@@ -68,7 +78,23 @@ impl Meetings {
             if shares_service && yields_service(own, other) {
                 state.yielded_at = Some(now);
             }
+            if meeting == Meeting::Disputed {
+                state.holders.insert(other.from, other.clone());
+                self.holder_met.notify_one();
+            }
         });
+    }
+
+    /// Waits until [`Meetings::take_holders`] may have something new.
+    pub(crate) async fn holder_met(&self) {
+        self.holder_met.notified().await;
+    }
+
+    /// Returns the members that have disputed this cluster since the last call.
+    pub(crate) fn take_holders(&self) -> BTreeMap<NodeId, Report> {
+        let mut holders = BTreeMap::new();
+        self.state.send_modify(|state| holders = std::mem::take(&mut state.holders));
+        holders
     }
 
     /// Returns the peer URLs of each member of a cluster that was met recently.

@@ -36,6 +36,8 @@ pub struct MemberStatus {
     pub incarnation: u64,
     /// A backup may have these without any key.
     pub has_users_or_leases: bool,
+    /// Whether its cluster has a [dispute](detcd_core::dispute).
+    pub is_disputed: bool,
     /// The ID of each member's bound directory, or 0.
     pub directories: BTreeMap<u64, u64>,
     /// Which process answers for the member.
@@ -122,6 +124,7 @@ impl MemberStatus {
             cluster_version: view.version(),
             incarnation: view.founding(),
             has_users_or_leases: view.auth().revision() > 1 || view.leases().next().is_some(),
+            is_disputed: detcd_core::dispute::is_disputed(view),
             directories: view.members().map(|it| (it.id, view.directory_of(NodeId(it.id)))).collect(),
             presence: published.presence(),
             following: published.following(),

@@ -1,5 +1,7 @@
 //! What the log advises an operator to do about an alarm, or about a member that waits or exits.
 
+use detcd_core::types::NodeId;
+
 /// What to do when memory is low.
 pub const FREE_MEMORY: &str = "delete keys and run `etcdctl compact`, or give the member more memory";
 
@@ -37,11 +39,13 @@ pub enum Impasse {
     LeftAlone,
     /// A peer has exited with another history.
     DivergedPeer,
+    /// Its cluster was founded although this initial member holds writes.
+    Disputed(NodeId),
     /// It was removed, and has `--auto-join`.
     AwaitsSignal,
     /// Its data directory is no longer at its path.
     MovedDirectory,
-    /// The cluster has changed before the member had its snapshot.
+    /// The cluster has changed before the member had its snapshot, or an unused member has met its cluster.
     OutdatedJoin,
 }
 
@@ -70,6 +74,11 @@ impl Impasse {
                 --compare BACKUP`, where BACKUP is from `etcdctl snapshot save`; then replace the member, or force a \
                 new cluster from it"
                 .into(),
+            Impasse::Disputed(holder) => format!(
+                "the cluster was founded without member {holder}, which holds earlier writes, so it takes no writes \
+                 now. To keep that member's history, restart it with --force-new-cluster; to keep the newer cluster, \
+                 run `etcdctl member remove {holder}` there. Then add the losing members again, with empty directories"
+            ),
             Impasse::AwaitsSignal => "the next start adds this member again, because of --auto-join".into(),
             Impasse::MovedDirectory => "Mount the volumes before the member starts".into(),
             Impasse::OutdatedJoin => "start the member again".into(),

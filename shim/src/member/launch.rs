@@ -36,6 +36,8 @@ use crate::peers::Outboxes;
 const MOVED: &str = "no longer leads to this member's directory: it was moved or deleted, or a volume was mounted over \
                      it";
 const OUTDATED_JOIN: &str = "the cluster that this member was joining has been forced, restored or replaced";
+const OUTDATED_UNUSED: &str = "this member has only run alone, holds nothing, and makes way for the cluster that \
+                               --initial-cluster lists";
 
 /// What the node needs.
 pub(super) struct Launch {
@@ -140,6 +142,9 @@ impl Launch {
                     End::Halted(reason)
                 }
                 (witness, twin) = published.yielded() => End::Failed(record_twin(&start.config, witness, &twin)),
+                () = start.unused_outdated(&published) => {
+                    End::Failed(format!("{OUTDATED_UNUSED}; {}", Impasse::OutdatedJoin.advice()))
+                }
                 () = start.join_outdated(&published) => {
                     End::Failed(format!("{OUTDATED_JOIN}; {}", Impasse::OutdatedJoin.advice()))
                 }

@@ -1,5 +1,6 @@
 //! Starts and stops a complete member: its listeners, data directory, node, peer connections and client services.
 
+mod disputes;
 mod jobs;
 mod launch;
 pub(crate) mod real_backend;
@@ -433,6 +434,8 @@ fn start_upkeep(config: &Config, calls: &Arc<Calls>, scaling: Option<Arc<Scaling
     let users = config.accounts.clone().map(|it| DeclaredUsers::new(it, Arc::clone(calls), config.users.bcrypt_cost));
     let mut tasks = vec![prune_lost(Arc::clone(calls), config.data_dir.clone(), config.encryption.is_some()).boxed()];
     tasks.extend(users.map(|users| users.run().boxed()));
+    tasks.push(disputes::run(Arc::clone(calls)).boxed());
+    tasks.extend(scaling.clone().map(|scaling| scaling.keep_record().boxed()));
     tasks.extend(scaling.map(|scaling| scaling.run().boxed()));
     tasks.into_iter().map(|task| calls.host().spawn(after_loading(calls.published().status(), task))).collect()
 }

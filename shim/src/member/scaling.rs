@@ -8,7 +8,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::scaling::{Advice, Pod, Probe, Size, Step, advise, awaits_removal, next_step};
 use detcd_core::start::Answer;
 use detcd_core::types::NodeId;
-use detcd_core::{Role, StoreView};
+use detcd_core::{NodeStatus, Role, StoreView};
 use futures_util::future::join_all;
 
 use crate::driver::BEFORE_START;
@@ -18,6 +18,7 @@ use crate::net::kubernetes::StatefulSet;
 use crate::peers::{Dialer, ask_for_members, peer_urls};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a member lacks a leader before it looks for the cause.
 const LEADERLESS_TIME_MIN: Duration = Duration::from_secs(5);
 
@@ -59,6 +60,23 @@ impl Scaling {
             } else {
                 host.sleep(POLL_INTERVAL).await;
             }
+        }
+    }
+
+    /// Keeps the record that the cluster exists, while this member leads. A deployer may have replaced the ConfigMap.
+    pub async fn keep_record(self: Arc<Self>) {
+        let host = self.calls.host();
+        let mut status = self.calls.published().status();
+        let mut warning = Repeated::default();
+        let may_record = |status: &NodeStatus| status.role == Role::Leader && status.version > 1;
+        while self.set.config.record_path.is_some() && status.wait_for(may_record).await.is_ok() {
+            let recorded = self.set.record_incarnation(self.calls.view().founding()).await;
+            let pause = if recorded.is_ok() { RECORD_INTERVAL } else { POLL_INTERVAL };
+            if let Some(error) = warning.due(recorded.err(), host.now()) {
+                let next_step = "let this pod's service account get and patch the ConfigMap";
+                tracing::warn!(error, "next-step" = next_step, "cannot record that the cluster exists");
+            }
+            host.sleep(pause).await;
         }
     }
 

@@ -1,4 +1,4 @@
-//! Reads a member's StatefulSet from the Kubernetes API.
+//! Reads a member's StatefulSet from the Kubernetes API, and keeps the record that its cluster exists.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use detcd_core::Instant;
 use detcd_core::scaling::Size;
-use http::header::{ACCEPT, AUTHORIZATION, HOST, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
 use http::{Request, StatusCode};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::http_client::exchange;
 use super::tls::{Http, Tls};
@@ -23,6 +23,7 @@ const OBJECT_BYTES_MAX: usize = 4 << 20;
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// A starting member probes every pod, so a larger number is taken for a mistake.
 const REPLICAS_MAX: u32 = 256;
+const RECORD_KEY: &str = "incarnation";
 
 /// The client for one StatefulSet.
 pub(crate) struct StatefulSet {
@@ -49,7 +50,7 @@ impl StatefulSet {
 
     /// Reads the current size, and logs a failure. Without a `resourceVersion`, the read is linearizable.
     pub async fn size(&self) -> Size {
-        let response = self.host.within(TIMEOUT, self.get()).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()));
+        let response = self.request(&self.config.path, None).await;
         let result = response.map_err(|error| (Size::Unknown, error.to_string()));
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let size = result.and_then(|(status, body)| interpret(status, &body)).unwrap_or_else(|(size, error)| {
@@ -70,20 +71,55 @@ impl StatefulSet {
         size
     }
 
+    /// Returns the incarnation ID in `--statefulset-record`, if the flag is given and the ConfigMap has one.
+    pub async fn recorded_incarnation(&self) -> Result<Option<String>, String> {
+        self.request_record(None).await
+    }
+
+    /// Writes the incarnation ID into that ConfigMap, unless it is there.
+    pub async fn record_incarnation(&self, id: u64) -> Result<(), String> {
+        let id = format!("{id:x}");
+        if self.recorded_incarnation().await?.as_ref() != Some(&id) {
+            self.request_record(Some(json!({ "data": { RECORD_KEY: id } }))).await?;
+        }
+        Ok(())
+    }
+
+    async fn request_record(&self, patch: Option<Value>) -> Result<Option<String>, String> {
+        let Some(path) = &self.config.record_path else { return Ok(None) };
+        let failed = |why: String| format!("{}{path}: {why}", self.config.api);
+        let (status, body) = self.request(path, patch).await.map_err(|error| failed(error.to_string()))?;
+        let object: Value = serde_json::from_slice(&body).unwrap_or_default();
+        if status != StatusCode::OK || object["kind"] != "ConfigMap" {
+            return Err(failed(format!("{status}: {}", object["message"].as_str().unwrap_or("it is no ConfigMap"))));
+        }
+        Ok(object["data"][RECORD_KEY].as_str().filter(|id| !id.is_empty()).map(String::from))
+    }
+
+    /// Gets an object, or applies a merge `patch` to it.
+    async fn request(&self, path: &str, patch: Option<Value>) -> io::Result<(StatusCode, Bytes)> {
+        self.host.within(TIMEOUT, self.send(path, patch)).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
+    }
+
     /// Reads both files each time, because the kubelet rotates them.
-    async fn get(&self) -> io::Result<(StatusCode, Bytes)> {
-        let StatefulSetConfig { api, path, credentials, .. } = &self.config;
+    async fn send(&self, path: &str, patch: Option<Value>) -> io::Result<(StatusCode, Bytes)> {
+        let StatefulSetConfig { api, credentials, .. } = &self.config;
         let file = credentials.join("token");
         let token = fs().read(&file).map_err(|error| io::Error::other(format!("{}: {error}", file.display())))?;
         let trusted_cas = api.is_tls().then(|| FlagFile { flag: CREDENTIALS_FLAG, path: credentials.join("ca.crt") });
         let tls = Tls::new(self.host.clone(), TlsConfig { trusted_cas, ..TlsConfig::default() });
         let stream = tls.map_err(io::Error::other)?.dial(api, Http::One).await?;
-        let request = Request::get(path)
+        let request = match patch {
+            Some(_) => Request::patch(path).header(CONTENT_TYPE, "application/merge-patch+json"),
+            None => Request::get(path),
+        };
+        let request = request
             .header(HOST, api.to_string().rsplit('/').next().unwrap_or_default())
             .header(AUTHORIZATION, [b"Bearer ", token.trim_ascii()].concat())
             .header(ACCEPT, "application/json")
             .header(USER_AGENT, "detcd");
-        exchange(&self.host, stream, request.body(Default::default()), OBJECT_BYTES_MAX).await
+        let body = patch.map(|patch| patch.to_string()).unwrap_or_default();
+        exchange(&self.host, stream, request.body(body.into()), OBJECT_BYTES_MAX).await
     }
 }
 

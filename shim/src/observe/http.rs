@@ -9,6 +9,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use detcd_core::Phase;
+use detcd_core::dispute::Dispute;
 use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType};
 use detcd_core::types::NodeId;
 use serde_json::json;
@@ -80,7 +81,9 @@ async fn health(
 /// linearizable unless `serializable` is set. The error is the reason to report.
 async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(), String> {
     let name = |alarm: &AlarmMember| AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
-    let alarms = calls.view().alarms();
+    let mut alarms = calls.view().alarms();
+    // No restart settles a dispute, and the operator needs the members to do so.
+    alarms.retain(|alarm| !serializable || Dispute::of(alarm).is_none());
     // Liveness probes exclude NOSPACE. They must not restart every member because one is low on memory, either.
     let is_excluded = |alarm: &str| excluded.contains(&alarm) || alarm == "NOMEMORY" && excluded.contains(&"NOSPACE");
     if let Some(alarm) = alarms.iter().map(name).find(|alarm| !is_excluded(alarm)) {

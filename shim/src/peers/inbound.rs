@@ -137,7 +137,8 @@ impl Inbound {
             return sent.or_else(|error| if super::dialer::is_closed(&error) { Ok(()) } else { Err(error) });
         }
         // The reply makes the peer send its member list.
-        let is_unexpected = self.published.status().borrow().phase == BEFORE_START && self.starting.note_dial();
+        let is_unexpected =
+            self.published.status().borrow().phase == BEFORE_START && self.starting.note_dial(hello.from);
         if is_unexpected || !self.wait_until_loaded().await {
             return write_welcome(&mut stream, self.starting.welcome().unwrap_or(UNREADY)).await;
         }

@@ -70,6 +70,7 @@ impl MemberList {
             leader: NodeId(status.leader),
             applied: status.applied,
             has_writes: header.revision > 1 || status.has_users_or_leases,
+            is_disputed: status.is_disputed,
             members: self.list.members.iter().map(|member| listed(member, directory_of(member))).collect(),
         }
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use detcd_core::start::{Report, meet};
 use tokio::sync::watch;
 
 use super::Dialer;
@@ -140,7 +141,7 @@ async fn ask(dialer: &Dialer, mut stream: super::dialer::Dialled, own: Option<&P
     // The peer read its clock between `earliest` and `latest`.
     let latest = host.calendar_nanos();
     if let Some((published, other)) = own.zip(answer.as_ref().map(MemberList::report))
-        && let Some(own) = MemberList::of(published, host).filter(|own| own.report().is_apart_from(&other))
+        && let Some(own) = MemberList::of(published, host).filter(|own| is_meeting(&own.report(), &other))
     {
         // The peer may know no URL of this member. An older release has closed the connection.
         drop(own.write(&mut stream).await);
@@ -150,4 +151,8 @@ async fn ask(dialer: &Dialer, mut stream: super::dialer::Dialled, own: Option<&P
     let drift = time.map_or(0, |at| earliest.saturating_sub(at).max(at.saturating_sub(latest)));
     let unix_ms = time.and_then(|at| (at / 1_000_000).try_into().ok());
     Ok(Measured { round_trip, status, unix_ms, drift: Duration::from_nanos(drift.try_into().unwrap_or(u64::MAX)) })
+}
+
+fn is_meeting(own: &Report, other: &Report) -> bool {
+    own.is_apart_from(other) || meet(own, other).or(meet(other, own)).is_some()
 }

@@ -29,7 +29,7 @@ struct State {
     /// `None` if the member has data.
     welcome: Option<Welcome>,
     genesis: Option<StoreView>,
-    /// Whether this is a sole founder, and a member has dialled it all the same.
+    /// Whether this is a founder, and a member that it does not list has dialled it.
     is_dialled: bool,
     /// The URLs of peers that have said, unasked, that this founder belongs to their cluster.
     witnesses: BTreeSet<Url>,
@@ -51,10 +51,10 @@ impl Starting {
     pub fn announce(&self, config: &Config, directory: &Directory, is_emptied: bool) {
         let (cluster, founders) = config.members();
         let local = founders.iter().find(|it| it.name == config.name).map_or(NodeId(0), |own| own.id);
-        let is_founder = *directory == Directory::Empty && !config.joins;
+        let is_founder = matches!(directory, Directory::Empty | Directory::Unused) && !config.joins;
         let verdict = match directory {
             Directory::Joining(saved) if saved.has_history() => Some(HandshakeStatus::Lost),
-            Directory::Empty | Directory::Joining(_) => Some(HandshakeStatus::Empty),
+            Directory::Empty | Directory::Unused | Directory::Joining(_) => Some(HandshakeStatus::Empty),
             Directory::Lost => Some(HandshakeStatus::Lost),
             _ => None,
         };
@@ -73,14 +73,15 @@ impl Starting {
         self.lock().welcome
     }
 
-    /// Notes that a member dials this one. Returns whether this is a sole founder, which expects nobody.
-    pub(super) fn note_dial(&self) -> bool {
+    /// Notes that the member `from` dials this one. Returns whether this is a founder that does not list it.
+    pub(super) fn note_dial(&self, from: NodeId) -> bool {
         let mut state = self.lock();
-        state.is_dialled = state.genesis.as_ref().is_some_and(|genesis| genesis.members().count() == 1);
-        state.is_dialled
+        let is_unlisted = state.genesis.as_ref().is_some_and(|genesis| genesis.members().all(|it| it.id != from.0));
+        state.is_dialled |= is_unlisted;
+        is_unlisted
     }
 
-    /// Returns whether a member has dialled this sole founder, and has yet to say for which cluster.
+    /// Returns whether such a member has dialled this founder, and has yet to say for which cluster.
     pub fn awaits_list(&self) -> bool {
         self.lock().is_dialled
     }

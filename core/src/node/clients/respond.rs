@@ -1,6 +1,7 @@
 //! Sends responses to clients. Each call gets at most one, when the work that it waited for is complete.
 
-use crate::contract::{ReadRequest, Response, Status};
+use crate::contract::{Caller, ReadRequest, Response, Status};
+use crate::dispute::is_disputed;
 use crate::effect::{Effect, Outputs};
 use crate::mark::Mark;
 use crate::node::clients::Clients;
@@ -48,6 +49,10 @@ impl Clients {
             && let Err(refusal) = view.permits_read(&self.calls.caller(call), &request)
         {
             return self.reply(call, Err(refusal), out);
+        }
+        // A member that lags has admitted the read before it applied the alarm.
+        if is_disputed(view) && is_linearizable(&request) && self.calls.caller(call) != Caller::Member {
+            return self.reply(call, Err(Status::Corrupt), out);
         }
         if self.calls.finish(call) {
             out.effects.push(Effect::Read { call, request, view: store.state.view(), header: store.header(ctx, log) });
@@ -121,4 +126,8 @@ impl Clients {
             out.effects.push(Effect::Reply { call, result });
         }
     }
+}
+
+fn is_linearizable(request: &ReadRequest) -> bool {
+    matches!(request, ReadRequest::Range(range) if !range.serializable) || matches!(request, ReadRequest::Txn(_))
 }

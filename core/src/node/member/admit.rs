@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use crate::config::{MEMBERS_CHANGE_SINCE, MEMORY_ALARM_SINCE, STANDBY_SINCE};
 use crate::contract::validate::{Limits, is_serializable};
 use crate::contract::{Caller, Request, Status};
+use crate::dispute::is_disputed;
 use crate::effect::{Effect, Outputs};
 use crate::mark::Mark;
 use crate::node::budget::Scan;
@@ -78,6 +79,7 @@ impl Member {
         out: &mut Outputs,
     ) -> Result<(), Blocked> {
         fail_if(self.is_known_to_differ() && uses_data(request), Status::Corrupt)?;
+        self.check_dispute(call, request)?;
         self.check_stranded(request)?;
         // A call that has waited for anything else has passed these. Repeating them could cost it a ReadIndex round.
         if matches!(waited_for, None | Some(Reason::Readiness | Reason::ReadIndex | Reason::Promotion)) {
@@ -102,6 +104,15 @@ impl Member {
             }
         }
         Ok(())
+    }
+
+    /// A disputed cluster still serves serializable reads, and the round trips of the server itself (`dispute.rs`).
+    fn check_dispute(&self, call: CallId, request: &Request) -> Result<(), Blocked> {
+        if !is_disputed(self.store.state.as_view()) || self.clients.calls.caller(call) == Caller::Member {
+            return Ok(());
+        }
+        let is_serializable = matches!(request, Request::Range(range) if range.serializable);
+        fail_if(uses_data(request) && !is_serializable, Status::Corrupt)
     }
 
     /// A stranded member would hold these requests until they time out (`stranded.rs`).

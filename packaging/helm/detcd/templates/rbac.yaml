@@ -18,6 +18,10 @@ rules:
   resources: [statefulsets]
   resourceNames: [{{ $name }}]
   verbs: [get]
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [{{ $name }}-record]
+  verbs: [get, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

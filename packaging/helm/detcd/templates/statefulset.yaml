@@ -119,6 +119,7 @@ spec:
         - --auto-replace
         - --auto-join
         - --statefulset=$(NAMESPACE)/{{ $name }}
+        - --statefulset-record={{ $name }}-record
         - --listen-metrics-urls=http://0.0.0.0:2381
         {{- if eq $client "https" }}
         - --cert-file=/etc/detcd/client-tls/tls.crt

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use detcd_core::digest::Digest;
+use detcd_core::dispute::Dispute;
 use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use detcd_core::standby::takeover::{Fence, MIGRATION_FENCE_ID};
 use detcd_core::types::{NodeId, Term};
 use detcd_core::voters::Binding;
 use detcd_core::{Mark, Note, Readiness, Role};
 
-use crate::logging::advice::{FREE_MEMORY, FREE_SPACE, KEEP_FENCE, REPLACE_MEMBER};
+use crate::logging::advice::{FREE_MEMORY, FREE_SPACE, Impasse, KEEP_FENCE, REPLACE_MEMBER};
 use crate::logging::{limited, name_of};
 use crate::metrics::NodeMetrics;
 use crate::os::environment::Step;
@@ -265,6 +266,8 @@ impl ClusterObserver {
         for (alarm, is_raised) in raised.chain(disarmed) {
             let (from, kind) = (NodeId(alarm.member_id), AlarmType::try_from(alarm.alarm).ok());
             let is_fence = Fence::of(alarm).is_some() || alarm.member_id == MIGRATION_FENCE_ID;
+            let holder = Dispute::of(alarm).and_then(|dispute| dispute.holder(step.view));
+            let choice = holder.map(|holder| Impasse::Disputed(holder).advice());
             let (alarm, name) = (kind.map_or("UNKNOWN", |kind| kind.as_str_name()), name_of(step.view, from));
             self.metrics.alarms.with_label_values(&[from.to_string().as_str(), alarm]).set(i64::from(is_raised));
             if !is_raised {
@@ -272,6 +275,7 @@ impl ClusterObserver {
                 continue;
             }
             let next_step = match kind {
+                _ if let Some(choice) = &choice => choice,
                 Some(AlarmType::Nospace) => FREE_SPACE,
                 Some(AlarmType::Nomemory) => FREE_MEMORY,
                 Some(AlarmType::Corrupt) if is_fence => KEEP_FENCE,
