@@ -415,12 +415,17 @@ section_archives() {
     python3 -B tests/procedures/s3.py target/debug/detcd target/ci/minio-server/bin/minio
 }
 
-# A Kubernetes namespace is undeleted, and clusters of etcd 3.5 and 3.7 are migrated.
+# A Kubernetes namespace is undeleted, watchers outlast a restore and a force, and clusters of etcd 3.5 and 3.7 are
+# migrated.
 section_recovery() {
     needs_etcd
     needs_conda kubernetes-server=1.34.3
     programs
     python3 -B tests/procedures/kubernetes.py target/debug/detcd target/ci/kubernetes-server/bin
+    heading "recovery: watchers"
+    etcd_go build -o "$PWD/target/ci/etcd/" ./mirror
+    python3 -B tests/procedures/watchers.py target/debug/detcd target/ci/etcd/{etcdctl,mirror} \
+        target/ci/kubernetes-server/bin
     heading "recovery: migrations"
     CGO_ENABLED=0 GOTOOLCHAIN=auto go -C tests/etcd/v3.5 build -trimpath -o "$PWD/target/ci/etcd/etcd-3.5" \
         go.etcd.io/etcd/server/v3

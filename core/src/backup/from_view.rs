@@ -1,12 +1,12 @@
 //! Restores a member's state, or an earlier revision in its history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::restore::{REGRANTED_TTL_S, RestoreError, RestoreWarning, Restored, Revisions, beginning, mvcc_scalars};
-use super::value_files::{may_restore_to_files, spool_restored};
+use super::value_files::{may_restore_to_files, spool_restored, unreadable_values};
 use crate::config::NodeConfig;
 use crate::key_range::KeyRange;
 use crate::snapshot::Assembly;
@@ -14,7 +14,7 @@ use crate::state_machine::auth::{Auth, Role, User};
 use crate::state_machine::members::Members;
 use crate::state_machine::mvcc::{Mvcc, ReadAt};
 use crate::state_machine::store::Store;
-use crate::state_machine::{Compressor, Contents, LeaseTime, StateMachine, StoreView};
+use crate::state_machine::{Compressor, Contents, LeaseTime, Position, Record, StateMachine, StoreView, Unreadable};
 use crate::types::{LeaseId, LogIndex, Revision};
 
 const INVALID: RestoreError = RestoreError::Damaged("invalid state");
@@ -49,7 +49,7 @@ pub fn restore_revision(
 /// # Errors
 /// Fails like [`restore_revision`].
 pub fn restore_revision_from(
-    mut view: StoreView,
+    view: StoreView,
     revision: Revision,
     config: &NodeConfig,
     revisions: Revisions,
@@ -60,14 +60,13 @@ pub fn restore_revision_from(
     let (source, is_rewound) = (&view.store.mvcc, revision < view.revision());
     let finished = if view.is_sweeping() { -1 } else { source.compacted() };
     let (newest, compacted, sweep_next) = mvcc_scalars(revision, (finished, source.compacted()), revisions)?;
-    let auth = without_tokens(view.auth()).ok_or(INVALID)?;
     let compresses = !config.holds_version && config.compresses_at(config.version);
     let may_keep_forms =
         (compresses || !source.history.has_compressed()) && (may_restore_to_files(config) || !view.has_value_files());
     if !is_rewound && may_keep_forms {
         let mut mvcc = source.clone();
         mvcc.set_scalars(newest, compacted, sweep_next);
-        let mut state = sharing_records(&view, mvcc, auth, config)?;
+        let mut state = sharing_records(&view, mvcc, config)?;
         drop(view);
         if compresses {
             let cold_bytes = state.as_view().unexamined_bytes().saturating_sub(config.compress_hot_bytes);
@@ -76,15 +75,56 @@ pub fn restore_revision_from(
         spool_restored(config, state.store_mut())?;
         return Ok(Restored { state, warnings: Vec::new() });
     }
+    copy_records(view, revision, config, Mvcc::with_scalars(newest, compacted, sweep_next), &|_| true)
+}
+
+/// Like [`restore_revision_from`], for a state with damaged values. The result has no history, and lacks the keys whose
+/// value at `revision` is damaged. Also returns those values.
+///
+/// # Errors
+/// Fails like [`restore_revision`].
+pub fn rescue(
+    view: StoreView,
+    revision: Revision,
+    config: &NodeConfig,
+    revisions: Revisions,
+) -> Result<(Restored, Vec<Unreadable>), RestoreError> {
+    if !(view.compacted()..=view.revision()).contains(&revision) {
+        return Err(RestoreError::Damaged("revision out of range"));
+    }
+    let mut kept = BTreeSet::new();
+    visit_keys(&view, revision, |record| _ = kept.insert(record.at()));
+    let lost = unreadable_values(&view).filter(|value| kept.remove(&value.at)).map(|value| *value).collect();
+    let (newest, compacted, sweep_next) = mvcc_scalars(revision, (revision, revision), revisions)?;
+    let mvcc = Mvcc::with_scalars(newest, compacted, sweep_next);
+    Ok((copy_records(view, revision, config, mvcc, &|at| kept.contains(&at))?, lost))
+}
+
+/// Calls `visit` with the record of each key that exists at `revision`.
+fn visit_keys(view: &StoreView, revision: Revision, mut visit: impl FnMut(&Record)) {
+    let zero = Bytes::from_static(b"\0");
+    view.store.mvcc.visit(&KeyRange::new(&zero, &zero), ReadAt::Revision(revision), |record| {
+        visit(record);
+        true
+    });
+}
+
+/// Builds the new cluster's state in the empty `mvcc`, from the records up to `revision` for which `is_kept` holds.
+fn copy_records(
+    mut view: StoreView,
+    revision: Revision,
+    config: &NodeConfig,
+    mvcc: Mvcc,
+    is_kept: &dyn Fn(Position) -> bool,
+) -> Result<Restored, RestoreError> {
     let mut leases: BTreeMap<LeaseId, LeaseTime> = view.leases_after(None).collect();
-    let (known, zero) = (leases.len(), Bytes::from_static(b"\0"));
-    source.visit(&KeyRange::new(&zero, &zero), ReadAt::Revision(revision), |record| {
+    let known = leases.len();
+    visit_keys(&view, revision, |record| {
         if record.lease() != 0 {
             leases.entry(LeaseId(record.lease())).or_insert(LeaseTime { ttl_s: REGRANTED_TTL_S, remaining_s: 0 });
         }
-        true
     });
-    let mvcc = Mvcc::with_scalars(newest, compacted, sweep_next);
+    let auth = without_tokens(view.auth()).ok_or(INVALID)?;
     let mut assembly = Assembly::begin(config, beginning(config), mvcc, auth);
     for (LeaseId(id), time) in &leases {
         assembly.lease(*id, time.ttl_s, time.remaining_s).ok_or(INVALID)?;
@@ -94,26 +134,26 @@ pub fn restore_revision_from(
         let records = view.store.mvcc.records_after(after).take_while(|record| record.at().revision <= revision);
         let mut last = None;
         for record in records.take(RECORDS_PER_RELEASE) {
+            last = Some(record.at());
+            if !is_kept(record.at()) {
+                continue;
+            }
             let value = record.try_value().map_err(|value| RestoreError::Disk(format!("cannot read {value}")))?;
             assembly.record(&Contents { value: &value, ..record.stored_contents() }).ok_or(INVALID)?;
             spool_restored(config, assembly.store_mut())?;
-            last = Some(record.at());
         }
         let Some(last) = last else { break };
         view.release_through(last);
         after = Some(last);
     }
+    let is_rewound = revision < view.revision();
     let warning = is_rewound.then(|| RestoreWarning::Rewound { from: view.revision(), leases: leases.len() - known });
     Ok(Restored { state: assembly.finish().ok_or(INVALID)?, warnings: warning.into_iter().collect() })
 }
 
 /// Builds the new cluster's state around `mvcc`, so that the records are not in memory twice.
-fn sharing_records(
-    view: &StoreView,
-    mvcc: Mvcc,
-    auth: Auth,
-    config: &NodeConfig,
-) -> Result<StateMachine, RestoreError> {
+fn sharing_records(view: &StoreView, mvcc: Mvcc, config: &NodeConfig) -> Result<StateMachine, RestoreError> {
+    let auth = without_tokens(view.auth()).ok_or(INVALID)?;
     let (cluster_id, applied, members) =
         (config.cluster_id, beginning(config).index, Members::founded_by(&config.members));
     let mut store = Store { cluster_id, applied, mvcc, members, auth: Arc::new(auth), ..Store::default() };

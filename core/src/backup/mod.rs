@@ -39,12 +39,14 @@ pub use self::from_etcd::{
     BroughtIn, HashPassword, StoppedEtcd, StoppedEtcdError, restore_stopped_etcd, restore_stopped_etcd_with_passwords,
 };
 #[doc(hidden)]
-pub use self::from_view::restore_revision_from;
+pub use self::from_view::{rescue, restore_revision_from};
 pub use self::from_view::{restore_revision, restore_view};
 pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect, inspect_revision};
 #[doc(hidden)]
 pub use self::inspect::{Lineage, inspect_outline, inspect_within};
 pub use self::read::ReadAt;
+#[doc(hidden)]
+pub use self::restore::RECOVERY_BUMP;
 pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore, restore_with_warnings};
 #[doc(hidden)]
 pub use self::seed::{seed_standby, users_of_backup};

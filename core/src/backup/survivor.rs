@@ -8,8 +8,13 @@
 //! The new cluster starts one entry later, in a higher term and with a new cluster incarnation ID. If the former
 //! members come back, their messages are rejected, so the two histories never mix (ARCHITECTURE.md,
 //! "Member identity").
+//!
+//! If the others could commit without this member, clients may have seen later revisions. The new cluster then bumps
+//! its revision and compacts, so that they list again.
 
 use super::inspect::{compress_cold, load, lost};
+use super::restore::RECOVERY_BUMP;
+use super::source::Source;
 use super::value_files::spool_state;
 use super::write::{Perform, Target, term_after, write_state};
 use crate::config::{INCARNATION_ID_SINCE, NodeConfig};
@@ -26,6 +31,7 @@ use crate::state_machine::value_file::SPOOLED_NUMBERS;
 use crate::state_machine::{
     Command, Compressor, MemberAction, MemberChange, StateMachine, StoreView, parse_value_file_name, value_file_name,
 };
+use crate::term_starts::TermStarts;
 use crate::types::{ClusterId, LogIndex, NodeId};
 use crate::values::directory::ValueDirectory;
 use crate::voters::BINDINGS_SINCE;
@@ -46,6 +52,8 @@ pub struct Survivor {
     directories: Vec<u64>,
     last_value_file: u64,
     lost_value_files: Vec<(String, u64)>,
+    /// Whether the old cluster may have committed an entry that this log lacks.
+    may_lack_writes: bool,
 }
 
 impl Survivor {
@@ -81,7 +89,29 @@ impl Survivor {
         let last_value_file = last_value_file.unwrap_or(0);
         let lost_value_files = lost_value_files(state.as_view(), listing);
         let directories = directory_ids(listing);
-        Ok(Survivor { log, state, this_member, pending, directories, last_value_file, lost_value_files })
+        let may_lack_writes = !was_in_every_quorum(&log, state.as_view()) || Source::doubt(listing, read).is_some();
+        Ok(Survivor {
+            log,
+            state,
+            this_member,
+            pending,
+            directories,
+            last_value_file,
+            lost_value_files,
+            may_lack_writes,
+        })
+    }
+
+    /// Notes that clients may have used another history, or another copy of this member, whatever its log says.
+    #[doc(hidden)]
+    pub fn distrust(&mut self) {
+        self.may_lack_writes = true;
+    }
+
+    /// Returns the member's state after its whole log.
+    #[doc(hidden)]
+    pub fn view(&self) -> &StoreView {
+        self.state.as_view()
     }
 
     /// Returns the value files that are missing or too short, with the sizes that they should have.
@@ -129,7 +159,7 @@ impl Survivor {
         encryption: Option<Encryption>,
         perform: Perform<'_>,
     ) -> Result<StoreView, HaltReason> {
-        let Survivor { log, state, this_member, directories, last_value_file, .. } = self;
+        let Survivor { log, state, this_member, directories, last_value_file, may_lack_writes, .. } = self;
         let id = NodeId(this_member.id);
         let mut store = Store::clone(&state.as_view().store);
         let before = std::mem::take(&mut store.members);
@@ -151,6 +181,11 @@ impl Survivor {
         let stored = directories.first().copied().unwrap_or_else(|| draw_directory_id(config.seed, id, log.boot));
         store.members.set_directory(id, if is_current { bound } else { stored });
         store.applied = store.applied.next();
+        store.term_starts = TermStarts::default();
+        // A standby has its source's revisions, and fetches those that it lacks.
+        if may_lack_writes && store.standby().is_none() {
+            store.mvcc.bump_and_compact(RECOVERY_BUMP);
+        }
         let conf_state = ConfState { voters: vec![id], ..ConfState::default() };
         let meta = SnapshotMeta { index: store.applied, term: log.hard_state.term.next(), conf_state };
         let view = StateMachine::from_store(store).view();
@@ -161,6 +196,15 @@ impl Survivor {
         write_state(&config, encryption, &view, meta, term, target, perform)?;
         Ok(view)
     }
+}
+
+/// Returns whether the cluster could commit nothing without the member of `log`, whose committed state is `view`.
+fn was_in_every_quorum(log: &Recovered, view: &StoreView) -> bool {
+    let conf = view.conf_state();
+    let mut uncommitted = log.entries.iter().filter(|entry| entry.index > log.hard_state.commit);
+    conf.voters.contains(&log.node_id)
+        && !conf.elects_without(log.node_id)
+        && uncommitted.all(|entry| entry.kind == EntryKind::Normal)
 }
 
 fn lost_value_files(view: &StoreView, listing: &Listing) -> Vec<(String, u64)> {

@@ -2,9 +2,10 @@
 //! data.
 
 use detcd_core::api::{Request, Response};
-use detcd_core::backup::Survivor;
+use detcd_core::backup::{RECOVERY_BUMP, Survivor};
 use detcd_core::encryption::{Encryption, Entropy, Keyring, MasterKey};
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::proto::mvccpb::KeyValue;
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 use detcd_core::testing::disk::{listing, reader};
 use detcd_core::types::NodeId;
@@ -22,10 +23,11 @@ fn value(cluster: &mut Cluster, at: usize) -> String {
     range.kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap()).unwrap_or_default()
 }
 
-/// What etcd's tools compare: the hash of all keys with their history.
-fn hash(cluster: &mut Cluster, at: usize) -> u32 {
-    match cluster.ask(at, Request::HashKv(pb::HashKvRequest { revision: 0 })) {
-        Ok(Response::HashKv(response)) => response.hash,
+/// Returns all keys, with their values, revisions and leases.
+fn keys(cluster: &mut Cluster, at: usize) -> Vec<KeyValue> {
+    let range = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+    match cluster.ask(at, Request::Range(range)) {
+        Ok(Response::Range(response)) => response.kvs,
         other => panic!("{other:?}"),
     }
 }
@@ -85,16 +87,17 @@ fn join(cluster: &mut Cluster, at: usize) -> usize {
 #[test]
 fn the_last_member_goes_on_with_everything_and_the_cluster_grows_again() {
     let mut cluster = used(snapshots_soon);
-    let (before, hash) = (cluster.node(1).view(), hash(&mut cluster, 1));
+    let before = cluster.node(1).view();
+    let keys = keys(&mut cluster, 1);
     lose_all(&mut cluster);
     assert_eq!(survivor(&mut cluster, 1).expect("it is whole").1, [1, 3]);
     let after = force(&mut cluster, 1, usize::MAX).expect("forcing succeeds");
-    assert_eq!((after.revision(), after.compacted()), (before.revision(), before.compacted()));
+    assert_eq!([after.revision(), after.compacted()], [before.revision() + RECOVERY_BUMP; 2]);
     assert_eq!(after.alarms(), before.alarms());
     assert!(survivor(&mut cluster, 1).expect("it is whole").1.is_empty(), "there is nobody left to go on without");
     cluster.open(1);
     assert_eq!(cluster.leader(), 1);
-    assert_eq!(self::hash(&mut cluster, 1), hash, "the same keys at the same revisions");
+    assert_eq!(self::keys(&mut cluster, 1), keys, "the same keys at the same revisions");
     let disarm = pb::AlarmRequest { action: 2, member_id: 2, alarm: pb::AlarmType::Nospace.into() };
     cluster.ask(1, Request::Alarm(disarm)).expect("it is put off");
     let lease = pb::LeaseTimeToLiveRequest { id: 5, keys: true };
@@ -229,8 +232,9 @@ fn whenever_it_is_interrupted_the_member_has_all_it_had_in_the_former_cluster_or
         let interrupted = cluster.disks[0].clone();
         cluster.open(0);
         cluster.run_ms(3_000);
-        assert_eq!((&cluster.halted[0], cluster.node(0).view().revision()), (&None, revision));
         sizes.push(cluster.node(0).view().members().count());
+        let bump = if sizes.last() == Some(&1) { RECOVERY_BUMP } else { 0 };
+        assert_eq!((&cluster.halted[0], cluster.node(0).view().revision()), (&None, revision + bump));
         cluster.kill(0);
         cluster.disks[0] = interrupted;
         if survivor(&mut cluster, 0).expect("it is whole").1.is_empty() {
@@ -240,7 +244,8 @@ fn whenever_it_is_interrupted_the_member_has_all_it_had_in_the_former_cluster_or
         }
         cluster.open(0);
         assert_eq!(cluster.leader(), 0);
-        assert_eq!((cluster.node(0).view().members().count(), cluster.node(0).view().revision()), (1, revision));
+        let view = cluster.node(0).view();
+        assert_eq!((view.members().count(), view.revision()), (1, revision + RECOVERY_BUMP));
         cluster.kill(0);
         if is_done {
             break;
@@ -339,7 +344,7 @@ fn a_longer_temporary_checkpoint_of_an_interrupted_attempt_does_not_corrupt_the_
     cluster.open(0);
     cluster.run_ms(3_000);
     assert_eq!(cluster.halted[0], None);
-    assert_eq!(cluster.node(0).view().revision(), revision);
+    assert_eq!(cluster.node(0).view().revision(), revision + RECOVERY_BUMP);
 }
 
 #[test]
@@ -350,4 +355,24 @@ fn a_binary_that_is_too_old_for_the_cluster_version_does_not_force_a_new_cluster
     cluster.config_mut(0).version = detcd_core::config::CLUSTER_VERSION - 1;
     assert!(matches!(force(&mut cluster, 0, usize::MAX), Err(HaltReason::TooOld { .. })));
     assert!(cluster.disks[0] == disk, "nothing is written");
+}
+
+#[test]
+fn the_revision_is_bumped_unless_every_quorum_had_the_survivor() {
+    for (size, is_distrusted, is_bumped) in [(2, false, false), (2, true, true), (3, false, true)] {
+        let mut cluster = Cluster::new(size, |_| {});
+        cluster.leader();
+        cluster.run_ms(3_000);
+        put(&mut cluster, 0, "kept");
+        cluster.run_ms(1_000);
+        (0..size).for_each(|at| cluster.kill(at));
+        let (mut found, _) = survivor(&mut cluster, 0).expect("it has data");
+        if is_distrusted {
+            found.distrust();
+        }
+        let config = cluster.config(0).clone();
+        let view = found.go_on_alone(&config, None, &mut |action| Ok(cluster.disk(0, action))).expect("it is forced");
+        let expected = if is_bumped { (1_000_000_002, 1_000_000_002) } else { (2, 0) };
+        assert_eq!((view.revision(), view.compacted()), expected, "{size} members");
+    }
 }

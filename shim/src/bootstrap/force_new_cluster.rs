@@ -1,9 +1,9 @@
 //! `--force-new-cluster`: turns a member whose cluster has permanently lost quorum into a one-member cluster, keeping
 //! all its data.
 //!
-//! A split brain cannot be undone, so there are two safeguards. The flag is rejected while another member is still
-//! reachable. And it takes effect only once: if it is left in a unit file, later restarts keep the members that were
-//! added since. A start without the flag re-arms it.
+//! A split brain cannot be undone, so there are safeguards. The flag is rejected while another member may still take
+//! writes, or if the archive has writes that this member lacks. And it takes effect only once: if it is left in a unit
+//! file, later restarts keep the members that were added since. A start without the flag re-arms it.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -15,17 +15,23 @@ use std::time::Duration;
 use detcd_core::backup::Survivor;
 use detcd_core::encryption::Encryption;
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::types::{ClusterId, NodeId};
-use detcd_core::{DiskAction, DiskReply, HaltReason, NodeConfig};
+use detcd_core::start::Answer;
+use detcd_core::types::{NodeId, Revision};
+use detcd_core::{DiskAction, DiskReply, HaltReason, NodeConfig, StoreView};
 
 use super::initial_cluster::same_urls;
+use crate::archive::witness::{Archived, find_later_writes};
 use crate::config::Config;
 use crate::disk::{DataDir, DataDirError, Marker, performer};
+use crate::os::host::Host;
 use crate::os::urls::Url;
-use crate::peers::{Dialer, Occupant, occupant, peer_urls};
+use crate::peers::{Dialer, Occupant, ask_for_members, occupant, peer_urls};
 
 /// How long a listener may stay silent. A proxy needs several connect timeouts to find that its backend is gone.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// How long the archive may take to answer. It may be lost in the same disaster.
+const ARCHIVE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The reason why `--force-new-cluster` failed, as one line for the operator. The member's data is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +54,20 @@ pub enum ForceError {
         member: NodeId,
         /// Its peer URL, which accepted a connection.
         url: Url,
+    },
+    /// The archive has writes that the member lacks.
+    #[error(
+        "--force-new-cluster: this member ends at revision {revision}, but the archive has later writes, up to \
+        revision {archived}; nothing was written. Keep them with `detcd restore {url} --data-dir NEW`, or start \
+        without --archive-url once to accept their loss"
+    )]
+    ArchiveIsNewer {
+        /// The member's revision.
+        revision: Revision,
+        /// The archive's.
+        archived: Revision,
+        /// The history that has those writes.
+        url: String,
     },
     /// The held cluster version is too old for a forced cluster.
     #[error(
@@ -150,7 +170,12 @@ async fn force(
     dir: &Arc<DataDir>,
     dialer: &Dialer,
 ) -> Result<Vec<String>, ForceError> {
-    let survivor = find_survivor(node, encryption.as_ref(), dir)?;
+    let mut survivor = find_survivor(node, encryption.as_ref(), dir)?;
+    let markers = [Marker::Displaced, Marker::Diverged, Marker::RolledBack, Marker::Cloned, Marker::Unusable];
+    if markers.iter().any(|marker| marker.is_set(&config.data_dir)) {
+        survivor.distrust();
+    }
+    check_archive(config, survivor.view(), encryption.as_ref(), &dialer.host).await?;
     let others: Vec<pb::Member> = survivor.others().cloned().collect();
     let recorded = peer_urls(survivor.member());
     if !config.advertised_peer_urls().iter().any(|url| recorded.contains(url)) {
@@ -170,10 +195,15 @@ async fn force(
         let file = config.data_dir.join(file);
         return Err(ForceError::LostValues { count: lost.len(), file, size_bytes: *size_bytes });
     }
-    let cluster = survivor.cluster_id();
-    let checks: Vec<_> = others.iter().map(|other| check_unreachable(config, cluster, other, dialer)).collect();
-    futures_util::future::try_join_all(checks).await?;
-    survivor.go_on_alone(node, encryption, &mut performer(Arc::clone(dir))).map_err(ForceError::Halted)?;
+    let checks = Vec::from_iter(others.iter().map(|other| check_unreachable(config, survivor.view(), other, dialer)));
+    if futures_util::future::try_join_all(checks).await?.contains(&true) {
+        survivor.distrust();
+    }
+    let revision = survivor.view().revision();
+    let view = survivor.go_on_alone(node, encryption, &mut performer(Arc::clone(dir))).map_err(ForceError::Halted)?;
+    if view.revision() > revision {
+        tracing::info!(from = revision, to = view.revision(), "bumped and compacted the revision; clients list again");
+    }
     Ok(others
         .iter()
         .map(|other| if other.name.is_empty() { NodeId(other.id).to_string() } else { other.name.clone() })
@@ -196,13 +226,39 @@ fn find_survivor(node: &NodeConfig, keys: Option<&Encryption>, dir: &Arc<DataDir
     })
 }
 
-/// Checks that `other` is at none of its peer URLs. A silent listener may be that member loading its data.
+/// Checks that the archive, if it answers, has no write that `view` lacks.
+async fn check_archive(
+    config: &Config,
+    view: &StoreView,
+    keys: Option<&Encryption>,
+    host: &Host,
+) -> Result<(), ForceError> {
+    let Some(archive) = &config.backups.archive else { return Ok(()) };
+    let keyring = keys.map(|it| it.keyring.clone()).unwrap_or_default();
+    let found = host.within(ARCHIVE_TIME_MAX, find_later_writes(host, &archive.location, view, keyring)).await;
+    match found.unwrap_or(Err("no answer".into())) {
+        Ok(None) => {}
+        Ok(Some(Archived { url, end })) => {
+            return Err(ForceError::ArchiveIsNewer { revision: view.revision(), archived: end.revision, url });
+        }
+        Err(error) => tracing::warn!(error, "cannot tell whether the archive has writes that this member lacks"),
+    }
+    Ok(())
+}
+
+/// Checks that `other` is at none of its peer URLs. A silent listener may be that member loading its data. Returns
+/// whether it runs in another incarnation of the cluster in `view`, which a dispute keeps from taking writes.
 async fn check_unreachable(
     config: &Config,
-    cluster: ClusterId,
+    view: &StoreView,
     other: &pb::Member,
     dialer: &Dialer,
-) -> Result<(), ForceError> {
+) -> Result<bool, ForceError> {
+    let is_disputed = async |url: &Url| {
+        let answer = ask_for_members(dialer, url).await;
+        matches!(answer, Ok((Answer::Report(it), _)) if it.is_disputed && it.incarnation != view.founding())
+    };
+    let mut has_rival = false;
     // Members also find each other by their flags.
     let configured = config.initial_cluster.iter().filter(|(name, _)| *name == other.name).flat_map(|(_, urls)| urls);
     for url in BTreeSet::from_iter(peer_urls(other).into_iter().chain(configured.cloned())) {
@@ -212,13 +268,14 @@ async fn check_unreachable(
         tracing::info!("remote-peer-name" = other.name, %url, "checking that the other member is not running");
         match occupant(dialer, &url, ANSWER_TIME_MAX).await {
             Occupant::Nobody | Occupant::Empty => {}
-            Occupant::MemberOf(other_cluster) if other_cluster != cluster => {}
+            Occupant::MemberOf(other_cluster) if other_cluster != view.cluster_id() => {}
+            Occupant::MemberOf(_) if is_disputed(&url).await => has_rival = true,
             Occupant::MemberOf(_) | Occupant::Unknown => {
                 return Err(ForceError::IsAnswered { member: NodeId(other.id), url });
             }
         }
     }
-    Ok(())
+    Ok(has_rival)
 }
 
 /// Returns whether this process listens at `url`, as it does if the survivor's disk was moved to another's address.

@@ -22,13 +22,13 @@ const STAGING_DIR: &str = "restoring";
 pub(crate) async fn before_bootstrap(config: &Config, host: &Host) -> Result<(), String> {
     let Some((source, point)) = config.backups.restore_from.clone() else { return Ok(()) };
     // An invalid URL may have a password or a signature, and must not be logged.
-    if Location::of_source(&source)?.is_none() {
-        tracing::warn!("only an archive's revision is bumped; restart the clients that have seen later revisions");
-    }
+    Location::of_source(&source)?;
     tracing::info!(source = %source.display(), "restoring the data directory");
     let args = Restore { file: source, point, ..Restore::default() };
     let restore = move |config: &Config| restore_with(&args, config);
-    restore_directory(config, host, restore).await.map_err(|why| why.replace("--revision", "revision in --restore-to"))
+    restore_directory(config, host, restore).await.map_err(|why| {
+        why.replace("give --revision ", "give --restore-to ").replace("--revision", "revision in --restore-to")
+    })
 }
 
 /// Seeds the data directory of a member that would otherwise bootstrap, if it is a standby.

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use detcd_core::api::{ReadRequest, Response, Status, read};
-use detcd_core::backup::{Restored, Revisions, Source, hash_kv_in_etcd, restore_with_warnings};
+use detcd_core::backup::{RECOVERY_BUMP, Restored, Revisions, Source, hash_kv_in_etcd, restore_with_warnings};
 use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
 use detcd_core::standby::takeover::Fence;
@@ -207,7 +207,7 @@ fn next_steps(standing: &Standing, file: &Path) -> String {
             [&member.name, &format!("{}.detcd", member.name), &member.peer_ur_ls.join(",")].map(|it| quoted(it));
         format!(
             "   detcd restore {file} --name {name} --data-dir {dir} --initial-cluster {cluster} \
-             --initial-advertise-peer-urls {urls} --initial-cluster-token migrated-{}\n",
+             --initial-advertise-peer-urls {urls} --initial-cluster-token migrated-{} --bump-revision 0\n",
             standing.revision
         )
     };
@@ -258,7 +258,9 @@ fn check_unchanged(args: &Migrate, old: &Standing) -> Result<(), String> {
         let differs = |(is_enabled, old): (bool, u64)| {
             view.auth().is_enabled() != is_enabled || view.auth().revision() > old.max(2)
         };
-        if view.revision() > old.revision || old.auth.is_some_and(differs) {
+        // `--restore-from` bumps the revision.
+        let is_written = view.revision() > old.revision && view.revision() != old.revision + RECOVERY_BUMP;
+        if is_written || old.auth.is_some_and(differs) {
             return Err(format!(
                 "the new cluster has changed keys or users: {name} has revision {}, and the old cluster {}. To keep \
                  these writes, migrate back with `detcd verify --save`",

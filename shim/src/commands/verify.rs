@@ -7,9 +7,9 @@ mod report;
 
 use std::path::{Path, PathBuf};
 
-use detcd_core::backup::{Restored, Source, restore_revision_from};
-use detcd_core::types::Revision;
-use report::{Report, line};
+use detcd_core::StoreView;
+use detcd_core::backup::{Restored, Source, rescue, restore_revision_from, unreadable_values};
+use report::{Report, Saved, line};
 
 use crate::config::backups::PointInTime;
 use crate::config::location::Location;
@@ -25,7 +25,8 @@ pub use crate::config::arguments::Verify;
 pub struct Verified {
     /// The report: lines of text, or one line of JSON for each directory.
     pub text: String,
-    /// Whether a member started on each of the directories would recover all its data.
+    /// Whether a member started on each of the directories would recover all its data, and a saved backup is known to
+    /// have all acknowledged writes or the revision that was asked for.
     pub is_undamaged: bool,
 }
 
@@ -75,20 +76,25 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
         selection.add(path, source, is_intact, (at, examined))?;
     }
     selection.check_history()?;
-    let (Selected { dir, source, contents: (at, mut examined), .. }, incomplete) = selection.finish();
+    let (Selected { dir, source, contents: (at, mut examined), is_covered, .. }, incomplete) = selection.finish();
     examined.reload(&dirs[at], &keyring, revision).map_err(|why| cannot_read(&dir, why))?;
     let view = examined.found.newest.as_ref().map(|newest| &newest.view);
     let fork = args.compare.as_ref().map(|other| comparison::compare(view, other, &keyring)).transpose()?;
-    let (saved, warnings) = match &args.save {
-        Some(file) if examined.found.newest.is_some() => {
-            let (revision, warnings) = save_state(file, &mut examined, args.point)?;
-            examined.reload(&dirs[at], &keyring, args.point.revision()?).map_err(|why| cannot_read(&dir, why))?;
-            (Some((file.as_path(), revision)), warnings)
+    let mut saved = None;
+    if let Some(file) = args.save.as_ref().filter(|_| examined.found.newest.is_some()) {
+        saved = Some(save_state(file, &mut examined, args.point)?);
+        examined.reload(&dirs[at], &keyring, revision).map_err(|why| cannot_read(&dir, why))?;
+    }
+    let mut warnings = Vec::from_iter(incomplete.filter(|_| revision.is_none() && (saved.is_some() || !is_alone)));
+    if let Some(saved) = &saved {
+        warnings.extend(examined.doubt.filter(|_| !is_covered && revision.is_none()).map(String::from));
+        if let Err(loss) = args.point.accept_loss(&warnings, saved.revision) {
+            warnings = vec![loss];
+            is_undamaged = false;
         }
-        _ => (None, Vec::new()),
-    };
-    let incomplete = incomplete.filter(|_| revision.is_none() && (saved.is_some() || !is_alone));
-    let warning = incomplete.into_iter().chain(warnings).reduce(|all, next| format!("{all}; {next}"));
+        warnings.extend(saved.warnings.iter().cloned());
+    }
+    let warning = warnings.into_iter().reduce(|all, next| format!("{all}; {next}"));
     let report = Report::new(&dir, &examined);
     reports[at] = format(Report { saved, is_newest: true, warning: warning.clone(), fork, ..report });
     if !args.as_json {
@@ -114,23 +120,33 @@ fn open(path: &Path, args: &Verify) -> Result<ReadOnlyDir, String> {
     Ok(dir)
 }
 
-/// Saves the state that `point` selects, for which it may unload `examined`. Returns its revision before any bump, and
-/// warnings.
-fn save_state(file: &Path, examined: &mut Examined, point: PointInTime) -> Result<(Revision, Vec<String>), String> {
-    let failed = |error| format!("--save: cannot write {}: {error}", file.display());
+/// Saves the state that `point` selects, less its damaged values. It may unload `examined`.
+fn save_state<'a>(file: &'a Path, examined: &mut Examined, point: PointInTime) -> Result<Saved<'a>, String> {
     let term = examined.found.highest_term();
+    let write = |view: &StoreView| {
+        save(file, view, term).map_err(|error| format!("--save: cannot write {}: {error}", file.display()))
+    };
     let mut view = examined.found.newest.as_ref().expect("the directory has a state").view.clone();
-    if point == PointInTime::default() {
-        return save(file, &view, term).map(|()| (view.revision(), Vec::new())).map_err(failed);
-    }
     let revision = point.revision()?.unwrap_or(view.revision());
     if point.revision()?.is_some() {
         view = wanted(&examined.found, revision)?;
         examined.unload();
     }
+    let has_damaged_values = examined.problem.is_some() && unreadable_values(&view).next().is_some();
+    let mut saved = Saved { file, revision, lost_values: None, warnings: Vec::new() };
+    if point == PointInTime::default() && !has_damaged_values {
+        return write(&view).map(|()| saved);
+    }
     let config = same_cluster(&view);
-    let Restored { state, warnings } =
-        restore_revision_from(view, revision, &config, point.revisions()).map_err(|error| error.to_string())?;
-    save(file, &state.view(), term).map_err(failed)?;
-    Ok((revision, warnings.iter().map(ToString::to_string).collect()))
+    let restored = if has_damaged_values {
+        rescue(view, revision, &config, point.revisions_to_save()).map(|(restored, lost)| {
+            saved.lost_values = Some(lost);
+            restored
+        })
+    } else {
+        restore_revision_from(view, revision, &config, point.revisions_to_save())
+    };
+    let Restored { state, warnings } = restored.map_err(|error| error.to_string())?;
+    write(&state.view())?;
+    Ok(Saved { warnings: warnings.iter().map(ToString::to_string).collect(), ..saved })
 }

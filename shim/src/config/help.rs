@@ -46,15 +46,16 @@ pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
   --skip-hash-check 'false'
     Do not verify the backup's checksum. Required for a db file copied from an etcd data directory.
   --revision ''
-    Restore this revision instead of the newest. `detcd verify` prints the available ones.
+    Restore this revision instead of the newest. `detcd verify` prints the available ones. Required if the source may
+    lack acknowledged writes.
   --time ''
     Restore an archive as it was at this RFC 3339 time, such as 2026-01-31T12:00:00Z.
-  --bump-revision '0'
-    Amount to add to the restored revision, so that revisions do not go backwards for existing clients. For an
-    archive, the default is 1000000000.
-  --mark-compacted 'false'
-    Mark all earlier revisions as compacted, so that watchers get a compaction error and resynchronize. For an
-    archive, this is the default if the revision is bumped.
+  --bump-revision '1000000000'
+    Amount to add to the restored revision, so that revisions do not go backwards for existing clients. With 0, the
+    revisions and their history are kept: give it only if no client has seen a later one, as in a planned migration.
+  --mark-compacted 'true'
+    Mark all earlier revisions as compacted, so that watchers get a compaction error and resynchronize. With
+    --bump-revision 0, the default is false.
   --source-wal-dir ''
     The --wal-dir of the stopped member, if it had one. Repeat it for each data directory, in the same order.
 ",
@@ -69,7 +70,7 @@ pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
             "encryption-key-command",
         ],
         is_client: false,
-        example: "backup.db --name m1 --data-dir m1.etcd --bump-revision 1000000000 --mark-compacted",
+        example: "backup.db --name m1 --data-dir m1.etcd --initial-cluster-token restored-1",
     },
     Subcommand {
         name: "verify",
@@ -79,9 +80,10 @@ pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
     can be restored. Exits with status 0 if all are undamaged.",
         flags: "
   --save ''
-    Write a backup of the newest recoverable state to this file, even if the data directory is damaged.
+    Write a backup of the newest recoverable state to this file, even if the data directory is damaged. Keys with
+    damaged values are left out, and listed. The exit status is 1 if writes may be missing, unless --revision is given.
   --revision '', --time '', --bump-revision '0', --mark-compacted 'false'
-    Which state to save, and with which revision. They work as for detcd restore.
+    Which state to save, and with which revision. They work as for detcd restore. Only an archive is bumped by default.
   --compare ''
     Compare with this backup or data directory: print the revision at which they diverge, and the keys that differ.
   --list 'false'

@@ -1,20 +1,22 @@
 //! Implements `Maintenance.Snapshot`, which streams a backup of the store as a bbolt file (contract, section 1.5).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
-use detcd_core::StoreView;
 use detcd_core::api::{self, STORAGE_VERSION};
 use detcd_core::backup::BackupWriter;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::state_machine::ReadError;
-use detcd_core::types::Revision;
+use detcd_core::types::{NodeId, Revision};
+use detcd_core::{Phase, StoreView};
 use detcd_wire::grpc::{Code, Status};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use super::producer::{Produced, must_release, unaffordable};
 use super::{CallMetadata, Services, status};
+use crate::driver::health;
 
 /// The maximum number of concurrent backups. Each one pins the view of the store from which it started.
 pub const BACKUPS_MAX: usize = 4;
@@ -49,12 +51,38 @@ impl Services {
         Ok(view)
     }
 
+    /// Waits until the store has every write that was acknowledged before. A member that reaches nobody who knows more
+    /// may be the last survivor, so it only logs that it cannot tell.
+    async fn await_acknowledged_writes(&self) -> Result<(), Status> {
+        let mut read = health::read(&self.calls, false).await;
+        if read == Err(api::Status::LeaderChanged) {
+            read = health::read(&self.calls, false).await;
+        }
+        let node = self.calls.status();
+        let is_behind = self.calls.published().is_behind_a_peer.load(Ordering::Relaxed);
+        let reason = match read {
+            Ok(()) => match self.source_answers().await {
+                Ok(()) => return self.catch_up_with_source().await,
+                Err(why) => format!("the standby's source does not answer: {why}"),
+            },
+            Err(api::Status::Corrupt) => "no quorum has this member's data".into(),
+            Err(_) if node.phase == Phase::Serving && node.leader == NodeId(0) && !node.is_stranded && !is_behind => {
+                "this member reaches no quorum".into()
+            }
+            Err(why) => return Err(status::to_grpc(why)),
+        };
+        tracing::warn!(reason, "the backup may be stale");
+        Ok(())
+    }
+
     /// Authorizes the caller, and starts to stream a backup of this member's store.
     pub(super) async fn snapshot(
         self: Arc<Self>,
         metadata: CallMetadata,
         _: pb::SnapshotRequest,
     ) -> Result<Produced<pb::SnapshotResponse>, Status> {
+        self.authorize_backup(&metadata, "snapshot").await?;
+        self.await_acknowledged_writes().await?;
         let view = self.authorize_backup(&metadata, "snapshot").await?;
         let take_slot = || {
             let permit = Arc::clone(&self.backups_free).try_acquire_owned();

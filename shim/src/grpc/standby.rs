@@ -141,6 +141,12 @@ impl Services {
         caught_up.map_err(|why| refusal(format!("the standby may lack writes of its source: {why}")))
     }
 
+    /// Checks that the source serves linearizable reads, if the member is a standby.
+    pub(super) async fn source_answers(&self) -> Result<(), String> {
+        let Some(state) = self.calls.view().standby().cloned() else { return Ok(()) };
+        self.standby_task().map_err(|status| status.message.to_string())?.ask_source(&state).await.map(drop)
+    }
+
     fn standby_task(&self) -> Result<&Arc<Standby>, Status> {
         self.standby.get().ok_or_else(|| refusal("the member runs without --standby-of".into()))
     }

@@ -34,7 +34,7 @@ impl Problem {
         }
     }
 
-    /// Returns whether a value file is damaged. Unlike other damage, that leaves no earlier state to save.
+    /// Returns whether a value file is damaged. Unlike other damage, that affects earlier states, too.
     pub(crate) fn is_in_value_file(&self) -> bool {
         self.location().0.is_some_and(|(file, _)| parse_value_file_name(file).is_some())
     }

@@ -25,6 +25,8 @@ pub(crate) struct Selected<T> {
     pub(crate) dir: PathBuf,
     pub(crate) source: Source,
     is_intact: bool,
+    /// Whether intact directories overlap every quorum, so that the others' damage has lost nothing.
+    pub(crate) is_covered: bool,
     pub(crate) contents: T,
 }
 
@@ -54,7 +56,7 @@ impl<T> Selection<T> {
         // Members with equal logs may store them differently, so the order of the arguments must not decide.
         let rank = |source: &Source, is_intact: bool| (source.last, is_intact, source.owner);
         if self.newest.as_ref().is_none_or(|newest| rank(&source, is_intact) > rank(&newest.source, newest.is_intact)) {
-            self.newest = Some(Selected { dir: dir.into(), source, is_intact, contents });
+            self.newest = Some(Selected { dir: dir.into(), source, is_intact, is_covered: false, contents });
         }
         Ok(())
     }
@@ -101,7 +103,7 @@ impl<T> Selection<T> {
                 names(others)
             )
         });
-        (newest, warning)
+        (Selected { is_covered, ..newest }, warning)
     }
 }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use detcd_core::archive::{Archive, ReadError, Selected, Target};
-use detcd_core::backup::{BackupWriter, Inspected, Revisions};
+use detcd_core::backup::{BackupWriter, Inspected, RECOVERY_BUMP, Revisions};
 use detcd_core::encryption::Keyring;
 use detcd_core::state_machine::PLACEHOLDER_TTL_S;
 use detcd_core::types::{NodeId, Revision, Term};
@@ -23,19 +23,30 @@ use crate::os::host::Host;
 /// The size of the chunks in which a backup is written.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// The default bump of a restore from an archive, which etcd recommends for Kubernetes.
-const ARCHIVE_BUMP: Revision = 1_000_000_000;
-
 impl PointInTime {
-    /// Returns the adjustment for a backup or a data directory, which is none by default.
+    /// Returns the adjustment for a new cluster. No source proves that clients have seen no later revisions, so by
+    /// default they are made to list again.
     pub(crate) fn revisions(&self) -> Revisions {
-        Revisions { bump: self.bump.unwrap_or(0), mark_compacted: self.mark_compacted.unwrap_or(false) }
+        self.revisions_with(RECOVERY_BUMP)
     }
 
-    /// Returns the adjustment for an archive. Clients have seen later revisions, so they are made to list again.
-    fn revisions_of_archive(&self) -> Revisions {
-        let bump = self.bump.unwrap_or(ARCHIVE_BUMP);
+    /// Returns the adjustment for a backup of a data directory. By default, that is left to its restore.
+    pub(crate) fn revisions_to_save(&self) -> Revisions {
+        self.revisions_with(0)
+    }
+
+    fn revisions_with(&self, default_bump: Revision) -> Revisions {
+        let bump = self.bump.unwrap_or(default_bump);
         Revisions { bump, mark_compacted: self.mark_compacted.unwrap_or(bump > 0) }
+    }
+
+    /// Fails if there are `reasons` why the state with `revision` may lack acknowledged writes, unless the operator has
+    /// accepted that by naming a revision.
+    pub(crate) fn accept_loss(&self, reasons: &[String], revision: Revision) -> Result<(), String> {
+        if reasons.is_empty() || matches!(self.target, Target::Revision(_)) {
+            return Ok(());
+        }
+        Err(format!("{}. To accept the loss of later writes, give --revision {revision}", reasons.join("; ")))
     }
 
     /// Returns `--revision`, for a source that has no times.
@@ -132,18 +143,21 @@ pub(crate) fn for_new_cluster(
 ) -> Result<(Archived, Revisions, SourceTerm), String> {
     let mut archive = reader.open_only(keyring)?;
     let Archived { view, selected, mut warnings } = from_archive(&mut archive, point.target)?;
-    warnings.extend(ends_earlier(&archive, point.target));
-    let mut revisions = point.revisions_of_archive();
+    let lost_log = archive.lacks_log().then(|| "the log is lost or not listed from the newest base on".to_string());
+    let may_be_later = point.target == Target::Newest || selected.next_ms.is_none();
+    let doubts = lost_log.filter(|_| may_be_later).into_iter().chain(ends_earlier(&archive, point.target));
+    point.accept_loss(&Vec::from_iter(doubts), view.revision())?;
+    let mut revisions = point.revisions();
     let (highest, term) = highest_in_archive(reader, keyring)?;
     // The cluster of an earlier restore may have got further than its archive.
-    let margin = if point.bump.is_none() { ARCHIVE_BUMP / 2 } else { 0 };
+    let margin = if point.bump.is_none() { RECOVERY_BUMP / 2 } else { 0 };
     let is_reused = view.revision().saturating_add(revisions.bump - margin) < highest;
     if is_reused && point.is_only_restore {
-        revisions.bump = highest.saturating_add(ARCHIVE_BUMP);
+        revisions.bump = highest.saturating_add(RECOVERY_BUMP);
     } else if is_reused {
         warnings.push(format!(
             "clients may have seen revisions up to {highest}; restart them, or give all members --bump-revision {}",
-            highest.saturating_add(ARCHIVE_BUMP)
+            highest.saturating_add(RECOVERY_BUMP)
         ));
     }
     Ok((Archived { view, selected, warnings }, revisions, term))

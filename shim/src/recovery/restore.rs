@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use detcd_core::backup::etcdutl::DATABASE;
-use detcd_core::backup::{self, BroughtIn, ReadAt, Restored, Revisions, Source, StoppedEtcd};
+use detcd_core::backup::{self, BroughtIn, ReadAt, Restored, Revisions, Source, StoppedEtcd, unreadable_values};
 use detcd_core::encryption::{Encryption, Keyring};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{ClusterId, LogIndex, Revision, Term};
@@ -48,7 +48,7 @@ struct Loaded {
     term: SourceTerm,
     /// The text that is appended to the summary line.
     remark: String,
-    /// The reasons why the source may lack acknowledged writes.
+    /// What the operator must know of the result.
     warnings: Vec<String>,
 }
 
@@ -199,8 +199,8 @@ pub(crate) fn advice_for_damage(config: &Config) -> String {
     format!(
         "The disk is faulty, or the directory is a copy that was made while its member was running. If other members \
          have the data, replace this one. Otherwise, recover what is intact with `detcd restore {dir} --data-dir {new} \
-         --name {name} --initial-cluster {cluster} --initial-advertise-peer-urls {urls}{keys}`, and start on {new}\
-         {without}"
+         --name {name} --initial-cluster {cluster} --initial-advertise-peer-urls {urls}{keys}` and the --revision \
+         that it asks for, and start on {new}{without}"
     )
 }
 
@@ -242,12 +242,21 @@ fn rewound(
     Ok((Restored { warnings: [warnings, rewound.warnings].concat(), ..rewound }, newest))
 }
 
+/// Returns the revision of the source from which `restored` was made.
+fn unbumped(restored: &Restored, point: PointInTime) -> Revision {
+    restored.state.view().revision() - point.revisions().bump
+}
+
+/// Names the source's revision, if the new cluster's differs from it.
+fn bump_remark(restored: &Restored, point: PointInTime) -> String {
+    let bump = describe_bump(point.revisions(), restored.state.view().revision());
+    if bump.is_empty() { bump } else { format!("; it is the source's revision {}{bump}", unbumped(restored, point)) }
+}
+
 /// Returns a warning if clients may have seen revisions that the new cluster will use again.
 fn reuse_warning(restored: &Restored, newest: Revision) -> Option<String> {
     (restored.state.view().revision() < newest).then(|| {
-        format!(
-            "clients may have seen revisions up to {newest}; restart them, or add --bump-revision and --mark-compacted"
-        )
+        format!("clients may have seen revisions up to {newest}; restart them, or give a larger --bump-revision")
     })
 }
 
@@ -263,21 +272,27 @@ fn load_backup(args: &Restore, node: &NodeConfig) -> Result<Loaded, String> {
     let members = backup::members_of_backup(&read).map_err(|error| error.to_string())?;
     let is_etcds = |dir: &&Path| wal_dir::holds_wal(&dir.join(WAL_DIR)) && !fs().exists(&dir.join(MARKS_FILE));
     let data_dir = args.file.ancestors().nth(3).filter(|dir| dir.join(DATABASE) == args.file).filter(is_etcds);
-    let warning = data_dir.map(|dir| {
+    let doubt = data_dir.map(|dir| {
         format!("etcd's WAL may have writes that this database lacks; restore the directory {} instead", dir.display())
     });
-    let warnings = warning.into_iter().chain(reuse_warning(&restored, newest)).collect();
+    args.point.accept_loss(doubt.as_slice(), unbumped(&restored, args.point))?;
+    let warnings = reuse_warning(&restored, newest).into_iter().collect();
+    let remark = bump_remark(&restored, args.point);
     let term = SourceTerm::at_least(backup::term_of_backup(&read).unwrap_or_default());
-    Ok(Loaded { restored, members, term, remark: String::new(), warnings })
+    Ok(Loaded { restored, members, term, remark, warnings })
 }
 
 /// Reads all data directories, and loads the one whose log is the newest.
 fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<Loaded, String> {
-    let (mut selection, mut warnings, mut are_etcds) = (Selection::new(), Vec::new(), None);
+    let mut selection = Selection::new();
+    let mut are_etcds = None;
+    // Why writes may be missing, and the damage that loses none if the other directories cover it.
+    let mut doubts = Vec::new();
+    let mut warnings = Vec::new();
     for (number, (path, wal_dir)) in args.sources().enumerate() {
         let dir = ReadOnlyDir::open_with_wal(path, wal_dir).map_err(cannot_restore(path))?;
         if let Some(wal) = wal_dir::doubtful_link(path).filter(|_| wal_dir.is_none()) {
-            warnings.push(format!("the WAL was read from {}; for a copy, give --source-wal-dir", wal.display()));
+            doubts.push(format!("the WAL was read from {}; for a copy, give --source-wal-dir", wal.display()));
         }
         if *are_etcds.get_or_insert(dir.etcds_store.is_some()) != dir.etcds_store.is_some() {
             return Err(format!(
@@ -304,11 +319,12 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
         }
     }
     selection.check_history()?;
-    let (Selected { dir, source, mut contents, .. }, incomplete) = selection.finish();
+    let (Selected { dir, source, mut contents, is_covered, .. }, incomplete) = selection.finish();
     if let Contents::Detcd(examined, files) = &mut contents {
         examined.reload(files, keyring, args.point.revision()?).map_err(cannot_restore(&dir))?;
+        refuse_damaged_values(&dir, examined).map_err(cannot_restore(&dir))?;
     }
-    warnings.extend(incomplete.filter(|_| args.point.revision() == Ok(None)));
+    doubts.extend(warnings.iter().filter(|_| !is_covered).cloned().chain(incomplete));
     let log = if matches!(contents, Contents::Etcd(_)) { "etcd's WAL" } else { "the WAL" };
     let of = if args.other_dirs.is_empty() { String::new() } else { format!(" of {}, the newest,", dir.display()) };
     let remark = format!("; the last entry in {log}{of} has {}", position(source.last));
@@ -317,8 +333,21 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
         Contents::Etcd(_) => source.last.0,
     });
     let (restored, newest) = contents.restore(&source, node, args.point).map_err(cannot_restore(&dir))?;
+    args.point.accept_loss(&doubts, unbumped(&restored, args.point)).map_err(cannot_restore(&dir))?;
     warnings.extend(reuse_warning(&restored, newest));
+    let remark = remark + &bump_remark(&restored, args.point);
     Ok(Loaded { restored, members: source.members, term, remark, warnings })
+}
+
+/// `--revision` accepts the loss of later writes, but not that of keys. Only a rescue lists those.
+fn refuse_damaged_values(dir: &Path, examined: &Examined) -> Result<(), String> {
+    let found = &examined.found;
+    let view = found.wanted.as_ref().or(found.newest.as_ref().map(|newest| &newest.view));
+    let Some(value) = view.filter(|_| examined.problem.is_some()).and_then(|it| unreadable_values(it).next()) else {
+        return Ok(());
+    };
+    let dir = dir.display();
+    Err(format!("cannot read {value}; save the other keys with `detcd verify {dir} --save FILE`, and restore that"))
 }
 
 impl Contents {

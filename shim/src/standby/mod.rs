@@ -185,14 +185,18 @@ impl Standby {
         result.await.unwrap_or_else(|_| Err("the standby has lost its leader or its source meanwhile".into()))
     }
 
+    /// Returns the current revision and the status of the users of the source.
+    pub async fn ask_source(&self, state: &pb::StandbyState) -> Result<(Revision, pb::AuthStatusResponse), String> {
+        let (client, _) = source::connect(&self.endpoints, Some(ClusterId(state.source))).await?;
+        Ok((client.current().await?.revision, client.auth_status().await?))
+    }
+
     /// Waits until this member has the keys and users that the source has now.
     pub async fn catch_up(&self, state: &pb::StandbyState) -> Result<(), String> {
         if state.differs || !state.stop_reason.is_empty() {
             return Err(detcd_core::standby::describe(state));
         }
-        let (client, _) = source::connect(&self.endpoints, Some(ClusterId(state.source))).await?;
-        let revision = client.current().await?.revision;
-        let users = client.auth_status().await?;
+        let (revision, users) = self.ask_source(state).await?;
         let is_reached = |view: StoreView| {
             view.revision() >= revision && (has_users_of(&view, &users) || view.auth().revision() > users.auth_revision)
         };

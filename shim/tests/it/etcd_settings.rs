@@ -112,7 +112,7 @@ async fn a_dedicated_wal_directory_works_with_every_command() {
     assert_serves_the_key(folder, "--wal-dir moved --force-new-cluster").await;
 
     assert_exits(folder, "restore backup.db --data-dir restored --wal-dir moved", 1, "--wal-dir: moved is not empty");
-    assert_exits(folder, "restore backup.db --data-dir restored --wal-dir restored-wal", 0, "restored revision 2");
+    assert_exits(folder, "restore backup.db --data-dir restored --wal-dir restored-wal", 0, "source's revision 2");
     assert!(detcd::disk::wal_dir::holds_wal(&folder.join("restored-wal")));
     assert_serves_the_key(folder, "--data-dir restored --wal-dir restored-wal").await;
 }
@@ -131,7 +131,7 @@ async fn an_etcd_with_a_dedicated_wal_directory_is_imported() {
     drop(old);
     assert_exits(folder, "--data-dir old --wal-dir old-wal", 1, "is an etcd data directory");
     assert_exits(folder, "restore old", 1, "no WAL found");
-    assert_exits(folder, "restore old --source-wal-dir old-wal --wal-dir wal", 0, "restored revision 2");
+    assert_exits(folder, "restore old --source-wal-dir old-wal --wal-dir wal", 0, "source's revision 2");
     assert_serves_the_key(folder, "--wal-dir wal").await;
 }
 

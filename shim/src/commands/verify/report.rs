@@ -7,6 +7,7 @@ use detcd_core::StoreView;
 use detcd_core::api::{ReadRequest, Response, read};
 use detcd_core::backup::{Fork, Inspected, Newest};
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::state_machine::Unreadable;
 use detcd_core::types::{NodeId, Revision};
 use serde_json::{Value, json};
 
@@ -24,14 +25,27 @@ pub struct Report<'a> {
     pub problem: Option<Problem>,
     /// Why it may lack acknowledged writes even without damage.
     pub doubt: Option<&'static str>,
-    /// The path and the revision of the backup, if one was saved.
-    pub saved: Option<(&'a Path, Revision)>,
+    /// The backup, if one was saved.
+    pub saved: Option<Saved<'a>>,
     /// Whether it is the newest of the directories that were given.
     pub is_newest: bool,
     /// Why it may still lack acknowledged writes.
     pub warning: Option<String>,
     /// The result of `--compare`.
     pub fork: Option<Fork>,
+}
+
+/// A backup that `--save` has written.
+#[derive(Debug)]
+pub struct Saved<'a> {
+    /// Its path.
+    pub file: &'a Path,
+    /// The revision of its state, before any bump.
+    pub revision: Revision,
+    /// If the directory has damaged values, the keys that the backup lacks for that reason. It then has no history.
+    pub lost_values: Option<Vec<Unreadable>>,
+    /// The other ways in which it differs from that state.
+    pub warnings: Vec<String>,
 }
 
 /// Formats a line of the text report.
@@ -170,14 +184,17 @@ impl<'a> Report<'a> {
             line("repair", "a member started on this directory will fetch the lost data from its peers".to_owned());
         }
         let revision = self.found.newest.as_ref().map(|newest| newest.view.revision());
-        match (self.saved, revision) {
-            (Some((file, revision)), _) => {
-                let file = file.display();
-                line("saved", format!("all data up to revision {revision}; restore it with `detcd restore {file}`"));
+        match (&self.saved, revision) {
+            (Some(Saved { file, revision, lost_values, .. }), _) => {
+                lost_values.iter().flatten().for_each(|value| line("lost", value.to_string()));
+                let what = lost_values.as_ref().map_or(format!("all data up to revision {revision}"), |lost| {
+                    format!("revision {revision} without its history, and without {} lost key(s)", lost.len())
+                });
+                line("saved", format!("{what}; restore it with `detcd restore {}`", file.display()));
             }
-            (None, Some(_)) if self.lacks_value() => {
-                let how = "without peers, start it with --force-new-cluster, overwrite the key, and compact";
-                line("unsaved", format!("no backup can be made without that value; {how}"));
+            (None, Some(revision)) if self.lacks_value() => {
+                let how = format!("save them with `detcd verify {dir} --save FILE`");
+                line("intact", format!("the keys of revision {revision} whose values are not damaged; {how}"));
             }
             (None, Some(revision)) if self.problem.is_some() => {
                 let how = format!("back it up with `detcd verify {dir} --save FILE`");
@@ -236,10 +253,14 @@ impl<'a> Report<'a> {
             let (file, offset) = location.unzip();
             json!({ "file": file, "offset": offset, "what": what, "repairable": self.is_repairable() })
         });
+        let lost = self.saved.iter().flat_map(|saved| saved.lost_values.iter().flatten());
+        let lost =
+            lost.map(|value| json!({ "key": value.key.escape_ascii().to_string(), "revision": value.at.revision }));
         json!({
             "whole": self.problem.is_none(), "damage": damage, "member": own, "cluster": cluster, "members": members,
             "log": log.collect::<Vec<_>>(), "checkpoints": checkpoints.collect::<Vec<_>>(), "state": state,
-            "saved": self.saved.map(|(file, _)| file), "directory": self.dir.display().to_string(),
+            "saved": self.saved.as_ref().map(|saved| saved.file), "lost": lost.collect::<Vec<_>>(),
+            "directory": self.dir.display().to_string(),
             "newest": self.is_newest, "warning": self.warning, "incomplete": self.doubt,
             "comparison": self.fork.as_ref().map(comparison::json),
         })

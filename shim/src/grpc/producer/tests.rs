@@ -24,8 +24,13 @@ fn services(fake: &FakeNode) -> (Arc<Services>, watch::Sender<bool>) {
     (Services::new(large_reads(fake), users, stopping, Duration::from_secs(1), 1 << 20), stop)
 }
 
-async fn backup(services: &Arc<Services>) -> Result<Produced<pb::SnapshotResponse>, Status> {
-    Arc::clone(services).snapshot(CallMetadata::default(), pb::SnapshotRequest {}).await
+/// Asks for a backup, and answers its linearizable read in the node's place.
+async fn backup(fake: &FakeNode, services: &Arc<Services>) -> Result<Produced<pb::SnapshotResponse>, Status> {
+    let backup = tokio::spawn(Arc::clone(services).snapshot(CallMetadata::default(), pb::SnapshotRequest {}));
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    let Some(Item::Call { waiting, .. }) = fake.take().pop() else { panic!("a call is expected") };
+    waiting.answer(Answer::Reply(Ok(api::Response::Range(pb::RangeResponse::default()))));
+    backup.await.expect("no panic")
 }
 
 /// Reads a stream as a transport does, and returns the number of messages and the final status.
@@ -60,9 +65,9 @@ async fn a_task_that_panics_or_is_aborted_fails_its_stream() {
 async fn a_client_that_pauses_for_an_hour_gets_the_whole_backup_and_range() {
     let fake = FakeNode::new(1);
     let (services, _stop) = services(&fake);
-    let (messages, code) = read(backup(&services).await.expect("a stream")).await;
+    let (messages, code) = read(backup(&fake, &services).await.expect("a stream")).await;
     assert!(messages > 1 && code == Code::Ok, "{messages} {code:?}");
-    let backup = backup(&services).await.expect("a stream");
+    let backup = backup(&fake, &services).await.expect("a stream");
     let request = pb::RangeRequest { key: "a".into(), ..Default::default() };
     let range = tokio::spawn(services.range_stream(CallMetadata::default(), request.clone()));
     tokio::time::sleep(Duration::from_millis(1)).await;
@@ -81,12 +86,16 @@ async fn stalled_backups_fail_when_another_needs_a_slot_or_the_member_stops() {
     let (services, stop) = services(&fake);
     let mut stalled = Vec::new();
     for _ in 0..BACKUPS_MAX {
-        stalled.push(backup(&services).await.expect("a free slot"));
+        stalled.push(backup(&fake, &services).await.expect("a free slot"));
     }
     tokio::time::sleep(STALL_TIMEOUT / 2).await;
-    assert_eq!(backup(&services).await.err(), Some(to_grpc(api::Status::TooManyRequests)), "none is stalled yet");
+    assert_eq!(
+        backup(&fake, &services).await.err(),
+        Some(to_grpc(api::Status::TooManyRequests)),
+        "none is stalled yet"
+    );
     tokio::time::sleep(STALL_TIMEOUT).await;
-    let newest = backup(&services).await.expect("the stalled ones are evicted");
+    let newest = backup(&fake, &services).await.expect("the stalled ones are evicted");
     for stream in stalled {
         assert_eq!(read(stream).await, (1, Code::ResourceExhausted));
     }
@@ -136,7 +145,7 @@ async fn a_backup_fails_near_the_alarm_if_much_has_been_swept_since_it_began() {
             apply(pb::InternalRaftRequest { put, ..Default::default() });
         }
         let (services, _stop) = services(&fake);
-        let stream = backup(&services).await.expect("a slot");
+        let stream = backup(&fake, &services).await.expect("a slot");
         tokio::time::sleep(Duration::from_secs(1)).await;
         let compaction = Some(pb::CompactionRequest { revision: 3, physical: false });
         apply(pb::InternalRaftRequest { compaction, ..Default::default() });

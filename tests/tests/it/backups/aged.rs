@@ -22,7 +22,6 @@ const OUTSIDE: [&str; 6] = [
     "/registry/example.com/certificates/cluster-scoped",
     "/registry/apiextensions.k8s.io/customresourcedefinitions/certificates.cert-manager.io",
 ];
-const NEWER_ARCHIVE: &str = "the archive has newer revisions than this cluster began with";
 
 /// Writes all objects, or deletes them if `value` is empty, and compacts.
 fn change_objects(cluster: &Cluster, value: &str) {
@@ -61,7 +60,7 @@ struct Aged {
     /// The flag with the newest key alone.
     key: String,
     /// These hold the archive and the key.
-    first: Cluster,
+    _first: Cluster,
     _keys: tempfile::TempDir,
 }
 
@@ -95,12 +94,11 @@ impl Aged {
             change_objects(&cluster, "aged");
             archive_now(&cluster);
         }
-        assert!(cluster.members().iter().all(|member| !member.log().contains(NEWER_ARCHIVE)));
         let newest = folder.path().join("newest");
         std::fs::write(&newest, "3c".repeat(32)).expect("it is writable");
         let key = format!("--encryption-key-file={}", text(&newest));
         let current = entries(&archive).into_iter().find(|history| *history != former).expect("a second history");
-        Aged { cluster, archive, former, current, key, first, _keys: folder }
+        Aged { cluster, archive, former, current, key, _first: first, _keys: folder }
     }
 
     fn undelete(&self, archive: &Path, more: &[&str]) -> (bool, String) {
@@ -168,28 +166,33 @@ fn a_namespace_is_found_undeleted_and_restored_although_its_termination_spans_a_
 }
 
 #[test]
-fn verify_tells_a_missing_key_a_doubtful_base_and_a_lost_log_apart() {
+fn verify_tells_a_missing_key_a_lost_base_and_a_lost_log_apart() {
     let mut aged = Aged::start(1);
     aged.cluster.terminate(0).expect("it stops");
     let verify = ["verify", text(&aged.archive), &aged.key];
-    assert!(!succeed(&verify).contains("cannot tell"));
+    succeed(&verify);
     let (is_done, said) = detcd(&verify[..2]);
     assert!(!is_done && said.contains("\nlocked ") && !said.contains("damaged"), "{said}");
 
     let bases = entries(&aged.current.join("bases"));
     bases.iter().rev().skip(1).for_each(|base| std::fs::remove_file(base).expect("it is there"));
-    assert!(succeed(&verify).contains("cannot tell whether their base was lost"));
+    let (is_done, said) = detcd(&verify);
+    assert!(!is_done && said.contains("and has not expired"), "{said}");
 
     std::fs::remove_dir_all(aged.current.join("log")).expect("it is there");
     let (is_done, said) = detcd(&verify);
     assert!(!is_done && said.contains("the log is lost or not listed"), "{said}");
     let dir = aged.cluster.folder().join("restored");
-    let said = succeed(&["restore", text(&aged.current), &aged.key, "--data-dir", text(&dir)]);
+    let restore = ["restore", text(&aged.current), &aged.key, "--data-dir", text(&dir)];
+    let (is_done, said) = detcd(&restore);
+    let (_, revision) = said.trim_end().rsplit_once("give --revision ").filter(|_| !is_done).expect("it refuses");
+    let said = succeed(&[&restore[..], &["--revision", revision]].concat());
     assert!(said.contains("later revisions may be missing"), "{said}");
 }
 
+/// Follows the advice of `ForceError::ArchiveIsNewer`.
 #[test]
-fn a_forced_survivor_serves_without_its_archive_and_names_it_once_it_answers() {
+fn a_survivor_that_lacks_archived_writes_is_forced_only_without_its_archive() {
     let mut aged = Aged::start(3);
     aged.cluster.terminate(2).expect("it stops");
     let endpoint = aged.cluster.endpoints().remove(0);
@@ -198,48 +201,38 @@ fn a_forced_survivor_serves_without_its_archive_and_names_it_once_it_answers() {
     archive_now(&aged.cluster);
     (0..2).for_each(|place| aged.cluster.kill(place));
 
-    let away = aged.archive.with_extension("away");
-    let link = aged.archive.with_extension("link");
-    std::fs::write(&link, "no directory").expect("it is writable");
     let mut arguments = aged.cluster.members()[2].arguments().to_vec();
-    arguments.retain(|argument| !argument.starts_with("--archive-url"));
-    arguments.extend(["--force-new-cluster", "--archive-url", text(&link)].map(String::from));
-    aged.cluster.set_arguments(2, arguments);
-    aged.cluster.restart(2).expect("it is forced");
-    let survivor = &aged.cluster.members()[2];
-    block_on(async {
-        let mut client = Client::connect([survivor.client_url()], None).await.expect("it serves");
-        for _ in 0..20 {
-            client.put("overtakes the archive", "", None).await.expect("it writes");
-        }
-    });
-    std::os::unix::fs::symlink(&aged.archive, &away).and_then(|()| std::fs::rename(&away, &link)).expect("a link");
-    wait_until("the warning", || survivor.log().contains(NEWER_ARCHIVE));
-    assert!(survivor.log().contains(text(&link.join(aged.current.file_name().expect("a name")))));
+    arguments.push("--force-new-cluster".into());
+    aged.cluster.set_arguments(2, arguments.clone());
+    aged.cluster.launch(2).expect("it starts");
+    assert!(!aged.cluster.wait_exit(2, std::time::Duration::from_secs(60)).expect("it refuses").success());
+    let advice = format!("`detcd restore {} --data-dir NEW`, or start without --archive-url", text(&aged.current));
+    assert!(aged.cluster.members()[2].log().contains(&advice));
     assert!(aged.restore(&[]).0.iter().any(|kv| kv.contains(&format!("{:?}", b"unseen"))));
 
-    // So does a member that has lost its data, and founds an empty cluster.
-    std::fs::remove_dir_all(aged.first.members()[0].data_dir()).expect("it is there");
-    aged.first.start_all().expect("it bootstraps");
-    wait_until("the warning", || aged.first.members()[0].log().contains(NEWER_ARCHIVE));
-    assert!(aged.first.members()[0].log().contains("later-archive"), "its own history was restored, and has gone on");
+    // The archive may be lost in the same disaster.
+    let lost = aged.archive.with_extension("lost");
+    std::fs::write(&lost, "no directory").expect("it is writable");
+    arguments.retain(|argument| !argument.starts_with("--archive-url"));
+    arguments.extend(["--archive-url", text(&lost)].map(String::from));
+    aged.cluster.set_arguments(2, arguments);
+    aged.cluster.restart(2).expect("it is forced");
+    assert!(aged.cluster.members()[2].log().contains("cannot tell whether the archive has writes"));
+}
 
-    // The history of that empty cluster does not hide the earlier one.
-    let named_archive = |cluster: &Cluster| {
-        let log = cluster.members()[0].log();
-        let line = log.lines().find(|line| line.contains(NEWER_ARCHIVE))?;
-        Some(serde_json::from_str::<serde_json::Value>(line).ok()?["archive"].as_str()?.to_string())
-    };
-    let named = named_archive(&aged.first).expect("the warning names a history");
-    let endpoint = aged.first.endpoints().remove(0);
-    let write = async || Client::connect([&endpoint], None).await?.put("junk", "", None).await;
-    wait_until("a write", || block_on(write()).is_ok());
-    archive_now(&aged.first);
-    aged.first.kill(0);
-    std::fs::remove_dir_all(aged.first.members()[0].data_dir()).expect("it is there");
-    aged.first.start_all().expect("it bootstraps");
-    wait_until("the second warning", || named_archive(&aged.first).is_some());
-    assert_eq!(named_archive(&aged.first), Some(named));
+#[test]
+fn a_member_without_its_volume_waits_beside_its_archive_until_that_is_emptied() {
+    let (mut cluster, archive) = archiving(&[]);
+    put(&cluster, "k", "v");
+    archive_now(&cluster);
+    cluster.kill(0);
+    let dir = cluster.members()[0].data_dir();
+    std::fs::remove_dir_all(&dir).expect("it is there");
+    cluster.launch(0).expect("it starts");
+    wait_until("the wait", || cluster.members()[0].log().contains(r#""rule":"recorded""#));
+    assert!(!dir.join("member/wal").exists());
+    std::fs::remove_dir_all(&archive).expect("it is there");
+    cluster.wait_ready(0).expect("it bootstraps");
 }
 
 #[test]
@@ -272,9 +265,9 @@ fn an_etcd_migrates_after_each_bump_and_compaction() {
         migrate(&old);
         change_objects(&old, value);
         put(&old, NAMESPACE, value);
-        assert_eq!(keys(&restored(&migrate(&old), &[])), keys(&old));
+        assert_eq!(keys(&restored(&migrate(&old), &[UNBUMPED])), keys(&old));
     }
     let expected = keys(&old);
     old.kill(0);
-    assert_eq!(keys(&restored(&old.members()[0].data_dir(), &[])), expected);
+    assert_eq!(keys(&restored(&old.members()[0].data_dir(), &[UNBUMPED])), expected);
 }

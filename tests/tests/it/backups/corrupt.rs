@@ -9,7 +9,7 @@ use detcd_tests::{block_on, launch};
 use etcd_client::{AlarmAction, AlarmType, Client};
 use serde_json::{Value, json};
 
-use super::{restore, sole};
+use super::{UNBUMPED, restore, sole};
 use crate::monitoring::metric;
 use crate::security::wait_for;
 
@@ -49,7 +49,7 @@ fn restored(values: [&str; 3], flags: &[&str]) -> Cluster {
     let options = ClusterOptions { flags, ..ClusterOptions::three(launch::detcd()) };
     let mut cluster = Cluster::prepare(&options).expect("folders and ports");
     for (place, value) in values.into_iter().enumerate() {
-        let (is_done, said) = restore(&cluster, place, &backup(cluster.folder(), value), &[]);
+        let (is_done, said) = restore(&cluster, place, &backup(cluster.folder(), value), &[UNBUMPED]);
         assert!(is_done, "{said}");
     }
     (0..3).for_each(|place| cluster.launch(place).expect("it is started"));

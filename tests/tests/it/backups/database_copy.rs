@@ -22,7 +22,7 @@ fn the_copy_is_current_after_a_clean_stop_and_goes_with_its_flag() {
     with_client(&cluster, async |client| client.put("last", "", None).await.expect("it writes"));
     let written = keys(&cluster);
     cluster.terminate(0).expect("it stops");
-    assert_eq!(keys(&restored(&copy, &["--skip-hash-check"])), written);
+    assert_eq!(keys(&restored(&copy, &["--skip-hash-check", UNBUMPED])), written);
 
     let arguments = cluster.members()[0].arguments().to_vec();
     cluster.set_arguments(0, arguments[..arguments.len() - 1].to_vec());

@@ -171,7 +171,7 @@ fn a_restored_directory_is_refused_if_it_is_in_use_or_unfinished_or_if_etcd_has_
     expect_refusal(&mut cluster, "is an etcd data directory; nothing was written");
     let etcds = cluster.folder().join("etcd's");
     fs::rename(&dir, &etcds).expect("it can be moved");
-    let (is_done, said) = restore(&cluster, 0, &etcds, &[]);
+    let (is_done, said) = restore(&cluster, 0, &etcds, &[UNBUMPED]);
     assert!(is_done, "{said}");
     cluster.restart(0).expect("it starts on the import");
     assert_eq!(put(&cluster, "after the import"), 3);

@@ -17,7 +17,7 @@ fn a_migration_stops_the_writes_and_can_be_undone_until_the_new_cluster_writes()
     }
 
     let mut new = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
-    assert!(restore(&new, 0, &file, &[]).0);
+    assert!(restore(&new, 0, &file, &[UNBUMPED]).0);
     new.start_all().expect("it opens");
     assert_eq!((keys(&new), contents_of_all(&new)), (keys(&old), contents_of_all(&old)));
     new.terminate(0).expect("it stops");

@@ -109,6 +109,9 @@ pub fn founding(cluster: &Cluster, place: usize) -> Vec<String> {
     flags.into_iter().flat_map(flag).collect()
 }
 
+/// Makes a restore keep the revisions and their history.
+const UNBUMPED: &str = "--bump-revision=0";
+
 /// Runs `detcd restore`, and returns whether it succeeded and its output.
 fn restore(cluster: &Cluster, place: usize, file: &Path, more: &[&str]) -> (bool, String) {
     restore_from(cluster, place, &[file.to_str().expect("a name")], more)
@@ -148,7 +151,7 @@ fn three_members_of_detcd_serve_a_backup_of_etcd_and_what_a_stopped_one_leaves()
     run(&ctl, &["--endpoints", &cluster.endpoints()[0], "snapshot", "save", backup.to_str().expect("a name")]);
     cluster.terminate(0).expect("it stops");
     let store = cluster.members()[0].data_dir().join("member/snap/db");
-    for (file, more) in [(&backup, &[][..]), (&store, &["--skip-hash-check"][..])] {
+    for (file, more) in [(&backup, &[UNBUMPED][..]), (&store, &[UNBUMPED, "--skip-hash-check"][..])] {
         let mut restored = Cluster::prepare(&ClusterOptions::three(launch::detcd())).expect("folders and ports");
         for place in 0..3 {
             let (is_done, said) = restore(&restored, place, file, more);

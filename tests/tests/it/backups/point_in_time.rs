@@ -71,10 +71,10 @@ fn a_data_directory_restores_a_compacted_revision_and_says_which_it_has() {
     lose_everything(&cluster);
     cluster.terminate(0).expect("it stops");
     let (dir, file) = (cluster.members()[0].data_dir(), cluster.folder().join("earlier.db"));
-    assert_eq!(keys(&restored(&dir, &["--revision", "404"])), before);
+    assert_eq!(keys(&restored(&dir, &["--revision", "404", UNBUMPED])), before);
     let (is_done, said) = detcd(&["verify", text(&dir), "--revision", "404", "--save", text(&file)]);
     assert!(is_done && said.contains("\nrevisions   1 to 406 can be restored\n"), "{said}");
-    let mut from_backup = restored(&file, &[]);
+    let mut from_backup = restored(&file, &[UNBUMPED]);
     assert_eq!(keys(&from_backup), before);
 
     // This one's WAL begins at revision 404, so earlier ones come from the history, in which the lease has ended.
@@ -83,7 +83,7 @@ fn a_data_directory_restores_a_compacted_revision_and_says_which_it_has() {
     from_backup.terminate(0).expect("it stops");
     let dir = from_backup.members()[0].data_dir();
     assert!(detcd(&["verify", text(&dir), "--save", text(&backup)]).0);
-    assert_eq!(keys(&restored(&backup, &["--revision", "404"])), before);
+    assert_eq!(keys(&restored(&backup, &["--revision", "404", UNBUMPED])), before);
     let target = file.with_extension("rewound");
     let (is_done, said) =
         detcd(&["restore", text(&backup), "--revision=300", "--bump-revision=1", "--data-dir", text(&target)]);
@@ -131,7 +131,7 @@ fn an_encrypted_archive_has_no_gap_after_a_crash_and_opens_with_the_rotated_key(
         assert!(!is_done && said.contains("no key was given") && !said.contains("damaged"), "{said}");
     }
     assert!(detcd(&[&save[..], &key[..]].concat()).0);
-    let bumped = restored(&file, &[]);
+    let bumped = restored(&file, &[UNBUMPED]);
     assert_eq!(keys(&bumped), (before, 1_000_000_404));
     let earlier =
         with_client(&bumped, async |client| client.get("a", Some(GetOptions::new().with_revision(404))).await);
@@ -209,7 +209,7 @@ fn a_killed_restore_starts_no_member_and_can_be_repeated() {
     assert!(cluster.start_all().is_err());
     assert!(cluster.members()[0].log().contains("has not finished"));
 
-    let (is_done, said) = restore(&cluster, 0, &source.members()[0].data_dir(), &[]);
+    let (is_done, said) = restore(&cluster, 0, &source.members()[0].data_dir(), &[UNBUMPED]);
     assert!(is_done, "{said}");
     cluster.start_all().expect("it opens");
     assert_eq!(keys(&cluster), expected);
@@ -275,8 +275,11 @@ fn undelete_does_not_guess_across_a_gap_a_compaction_or_two_histories() {
     cluster.terminate(0).expect("it stops");
     let old = std::fs::read_dir(&archive).expect("it exists").next().expect("a history").expect("a name").path();
     std::fs::remove_dir_all(cluster.members()[0].data_dir()).expect("it was there");
+    let aside = cluster.folder().join("aside");
+    std::fs::rename(&old, &aside).expect("a member bootstraps only beside an empty archive");
     cluster.start_all().expect("it bootstraps");
-    wait_until("a second base", || has("\n\nhistory") && detcd(&["verify", url, "--list"]).0);
+    wait_until("a second base", || detcd(&["verify", url, "--list"]).0);
+    std::fs::rename(&aside, &old).expect("it is put back");
     change_and_compact(&cluster, &[("k", "reborn"), ("k", "")]);
     let (is_done, said) = undelete(&["--archive-url", url]);
     assert!(is_done && said.contains("restore    k  reborn"), "{said}");
@@ -285,7 +288,7 @@ fn undelete_does_not_guess_across_a_gap_a_compaction_or_two_histories() {
 
     let file = cluster.folder().join("old.db");
     let (is_done, said) = detcd(&["verify", text(&old), "--time", "2999-01-01T00:00:00Z", "--save", text(&file)]);
-    assert!(is_done && said.contains("the archive ends earlier"), "{said}");
+    assert!(!is_done && said.contains("the archive ends earlier") && said.contains("give --revision 10"), "{said}");
     let (is_done, said) = detcd(&[
         "restore",
         text(&old),
@@ -300,7 +303,7 @@ fn undelete_does_not_guess_across_a_gap_a_compaction_or_two_histories() {
     let bases: std::collections::BTreeSet<PathBuf> = bases.collect();
     bases.iter().skip(1).for_each(|base| std::fs::remove_file(base).expect("it is there"));
     let (is_done, said) = detcd(&["verify", text(&old)]);
-    assert_eq!(is_done, !said.contains("nothing later can be restored"), "{said}");
+    assert_eq!(is_done, bases.len() == 1, "{said}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ fn a_backup_of_404a566_restores() {
     let mut cluster = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
     let packed = concat!(env!("CARGO_MANIFEST_DIR"), "/released/404a566-backup.tar.gz");
     run(Path::new("tar"), &["-xzf", packed, "-C", cluster.folder().to_str().expect("a name")]);
-    let (is_done, said) = restore(&cluster, 0, &cluster.folder().join("backup.db"), &[]);
+    let (is_done, said) = restore(&cluster, 0, &cluster.folder().join("backup.db"), &[UNBUMPED]);
     assert!(
         is_done && said.starts_with("restored revision 130 to ") && super::lines_without_note(&said) == 1,
         "{said}"

@@ -161,7 +161,9 @@ fn a_standby_stops_for_good_at_a_revision_that_its_source_has_compacted() {
     let (is_done, said) = archive_now(&standby);
     assert!(!is_done && said.contains("may lack writes of its source"), "{said}");
     let saved = source.folder().join("saved");
-    let (_, said) = detcd(&["verify", text(&archive), "--time", "2100-01-01T00:00:00Z", "--save", text(&saved)]);
+    let listed: Value = serde_json::from_str(&detcd(&["verify", text(&archive), "-w", "json"]).1).expect("JSON");
+    let time = listed["spans"][0]["last"]["time"].as_str().expect("a time");
+    let (_, said) = detcd(&["verify", text(&archive), "--time", time, "--save", text(&saved)]);
     assert!(said.contains("a standby records when it got each revision"), "{said}");
     assert!(writes(&source));
 }

@@ -11,7 +11,8 @@ use detcd_tests::{block_on, etcd, launch};
 use etcd_client::{Client, Txn, TxnOp};
 use tokio::sync::Semaphore;
 
-use super::{contents, contents_of_all, fill, restore, restore_from, run, sole};
+use super::point_in_time::detcd;
+use super::{UNBUMPED, contents, contents_of_all, fill, restore, restore_from, run, sole};
 
 /// How many clients write at once.
 const WRITERS: usize = 8;
@@ -93,7 +94,7 @@ fn what_an_etcd_had_acknowledged_when_it_was_killed_is_in_detcd_at_its_revision(
     let before = image(left).expect("it can be read");
     let mut restored = Cluster::prepare(&ClusterOptions::three(launch::detcd())).expect("folders and ports");
     for place in 0..3 {
-        let (is_done, said) = restore(&restored, place, left, &[]);
+        let (is_done, said) = restore(&restored, place, left, &[UNBUMPED]);
         assert!(is_done, "{said}");
     }
     assert!(before == image(left).expect("it can be read"), "nothing was written there");
@@ -138,10 +139,12 @@ fn of_three_members_that_were_killed_the_one_whose_log_ends_last_has_all_that_wa
 
     let alone = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
     let (is_done, said) = restore(&alone, 0, &left[0].join("member/snap/db"), &["--skip-hash-check"]);
-    assert!(is_done && said.contains("warning: etcd's WAL may have writes that this database lacks"), "{said}");
-    let alone = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
+    assert!(!is_done && said.contains("etcd's WAL may have writes that this database lacks"), "{said}");
     let (is_done, said) = restore(&alone, 0, &left[0], &[]);
-    assert!(is_done && said.contains("warning: the other members (m2, m3) may have acknowledged newer"), "{said}");
+    assert!(!is_done && said.contains("the other members (m2, m3) may have acknowledged newer"), "{said}");
+    let (_, revision) = said.trim_end().rsplit_once("give --revision ").expect("it names the way out");
+    let (is_done, said) = restore(&alone, 0, &left[0], &["--revision", revision]);
+    assert!(is_done, "{said}");
     assert!(said.contains("warning: --initial-cluster lists 1 of the source's 3 members (m1, m2, m3)"), "{said}");
 }
 
@@ -169,8 +172,8 @@ fn of_stopped_detcd_members_the_newest_is_restored_and_saved() {
         restored.start_all().expect("it opens");
         expect_written(&restored, &written);
     }
-    let said = run(&launch::detcd(), &["verify", dirs[0], "--save", &format!("{backup}.stale")]);
-    assert!(said.contains("\nwarning     the other members ("), "{said}");
+    let (is_done, said) = detcd(&["verify", dirs[0], "--save", &format!("{backup}.stale")]);
+    assert!(!is_done && said.contains("\nwarning     the other members ("), "{said}");
 }
 
 /// etcd 3.4 keeps plaintext passwords in its WAL, and does not record that it has applied a request that it rejects.

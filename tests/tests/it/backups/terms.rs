@@ -4,7 +4,7 @@ use detcd_tests::cluster::Cluster;
 use detcd_tests::launch;
 use etcd_client::Client;
 
-use super::{block_on, restore, run, sole};
+use super::{UNBUMPED, block_on, restore, run, sole};
 
 /// Returns the cluster ID and the term in the response to a write.
 fn identity(cluster: &Cluster) -> (u64, u64) {
@@ -39,7 +39,7 @@ fn each_restore_in_a_row_starts_above_the_last_term() {
             }
             _ => first_history.clone().expect("a history"),
         };
-        let (is_restored, said) = restore(&cluster, 0, &file, &[]);
+        let (is_restored, said) = restore(&cluster, 0, &file, &[UNBUMPED]);
         assert!(is_restored, "{said}");
         assert_eq!(said.contains("restore with a new token"), source != "oldest history", "{said}");
         cluster.restart(0).expect("it comes up");

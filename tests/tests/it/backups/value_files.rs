@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use detcd_tests::calls::wait_for;
 use etcd_client::WatchOptions;
 
-use super::point_in_time::{archiving, detcd, text};
+use super::point_in_time::{archiving, detcd, restored, text};
 use super::*;
 use crate::monitoring::metric;
 
@@ -156,6 +156,7 @@ fn a_sole_member_refuses_what_needs_a_damaged_value_until_that_is_compacted() {
     });
     wait_for("the end of the damage", || metric(&cluster, 0, "detcd_value_files_damaged_values", &[]) == 0.0);
     assert!(lists_all(&cluster, 0));
+    block_on(async { connect(&cluster, 0).await.defragment().await }).expect("it ends the grace period");
     wait_for("the removal of the damaged file", || !damaged_file.exists());
     cluster.terminate(0).expect("it stops");
     cluster.restart(0).expect("it has its data");
@@ -163,11 +164,31 @@ fn a_sole_member_refuses_what_needs_a_damaged_value_until_that_is_compacted() {
 }
 
 #[test]
-fn verify_promises_no_repair_to_a_sole_member() {
+fn verify_promises_no_repair_to_a_sole_member_and_saves_all_keys_but_the_damaged_one() {
     let mut cluster = filled(1);
     stop_with_damage(&mut cluster);
-    let (status, report) = super::verify::json(&cluster.members()[0].data_dir(), &[]);
+    let dir = cluster.members()[0].data_dir();
+    let file = cluster.folder().join("rescued.db");
+    let (is_done, said) = detcd(&["restore", text(&dir), "--data-dir", text(&cluster.folder().join("new"))]);
+    assert!(!is_done && said.contains("save the other keys with `detcd verify"), "{said}");
+    let (status, report) = super::verify::json(&dir, &["--save", text(&file)]);
     assert_eq!((status, &report["damage"]["repairable"]), (1, &false.into()), "{report}");
+    assert_eq!(report["lost"], serde_json::json!([{ "key": key(5), "revision": 2 }]));
+
+    let rescued = restored(&file, &[]);
+    let list = async { connect(&rescued, 0).await.get("k", Some(GetOptions::new().with_prefix())).await };
+    let listed = block_on(list).expect("it reads");
+    assert!(listed.kvs().iter().map(|kv| kv.value().to_vec()).eq((0..KEYS).filter(|it| *it != 5).map(value)));
+}
+
+#[test]
+fn a_sole_member_that_lacks_a_value_file_does_not_start() {
+    let mut cluster = filled(1);
+    let path = stop_with_damage(&mut cluster);
+    std::fs::remove_file(path).expect("it exists");
+    cluster.launch(0).expect("it starts");
+    assert!(!cluster.wait_exit(0, std::time::Duration::from_secs(60)).expect("it refuses").success());
+    assert!(cluster.members()[0].log().contains("the value file is missing or too short"));
 }
 
 #[test]

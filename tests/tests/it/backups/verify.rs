@@ -9,7 +9,7 @@ use detcd_tests::{block_on, launch};
 use etcd_client::Client;
 use serde_json::Value;
 
-use super::{contents, fill, restore, sole};
+use super::{UNBUMPED, contents, fill, restore, sole};
 
 /// Runs `detcd verify`, checks that the directory is unchanged, and returns the exit status and the output.
 fn verify(dir: &Path, more: &[&str]) -> (i32, String) {
@@ -103,7 +103,7 @@ fn what_is_damaged_is_named_and_the_rest_is_saved_and_served() {
         let revision = state["revision"].as_i64().expect("there is a state");
         assert!(revisions.contains(&revision), "{name}: {found}");
         let mut other = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
-        let (is_done, said) = restore(&other, 0, &file, &[]);
+        let (is_done, said) = restore(&other, 0, &file, &[UNBUMPED]);
         assert!(is_done && said.starts_with(&format!("restored revision {revision} to ")), "{said}");
         other.start_all().expect("it opens");
         let served = block_on(async {

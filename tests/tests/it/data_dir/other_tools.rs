@@ -120,11 +120,12 @@ fn a_copy_in_another_order_is_refused_with_a_command_that_recovers_it() {
     assert_refused(&mut cluster, "a copy that was made while its member was running");
     let log = cluster.members()[0].log();
     let command = log.split('`').find_map(|quoted| quoted.strip_prefix("detcd restore ")).expect("a command");
-    let (is_done, said) = detcd(["restore"].into_iter().chain(command.split(' ').map(|word| word.trim_matches('\''))));
-    assert!(
-        is_done && said.contains("\nwarning: ") && said.contains("may lack acknowledged writes: it is damaged"),
-        "{said}"
-    );
+    let command = Vec::from_iter(["restore"].into_iter().chain(command.split(' ').map(|word| word.trim_matches('\''))));
+    let (is_done, said) = detcd(&command);
+    assert!(!is_done && said.contains("may lack acknowledged writes: it is damaged"), "{said}");
+    let (_, revision) = said.trim_end().rsplit_once("give --revision ").expect("it names the way out");
+    let (is_done, said) = detcd([&command[..], &["--revision", revision]].concat());
+    assert!(is_done, "{said}");
     let restored = format!("{}.restored", cluster.members()[0].data_dir().display());
     replace_data(&mut cluster, restored.as_ref());
     cluster.restart(0).expect("it starts on the result");

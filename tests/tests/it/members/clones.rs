@@ -50,7 +50,11 @@ fn a_clone_exits_beside_its_original_stays_down_without_it_and_can_be_restored()
     // The advice for a separate cluster.
     let separate = cluster.prepare_joining(&[]);
     let [from, to] = [clone, separate].map(|place| cluster.members()[place].data_dir());
-    let restored = Command::new(launch::detcd()).arg("restore").arg(from).arg("--data-dir").arg(to).output();
+    let mut restore = Command::new(launch::detcd());
+    restore.arg("restore").arg(from).arg("--data-dir").arg(to);
+    let refusal = String::from_utf8(restore.output().expect("it runs").stderr).expect("text");
+    let (_, revision) = refusal.trim_end().rsplit_once("give --revision ").expect("it names the way out");
+    let restored = restore.args(["--revision", revision]).output();
     assert!(restored.as_ref().is_ok_and(|it| it.status.success()), "{restored:?}");
     cluster.restart(separate).expect("it is a cluster of its own");
     assert_eq!(block_on(own_value(&urls(&cluster, &[separate])[0])).expect("it reads"), Some("before".into()));

@@ -96,7 +96,7 @@ fn a_write_lost_through_an_old_disk_is_kept_and_reported_by_the_member_that_has_
         let mut verify = Command::new(launch::detcd());
         verify.arg("verify").arg(cluster.members()[knows].data_dir()).arg("--save").arg(&saved);
         let verified = verify.output().expect("it starts");
-        assert!(verified.status.success(), "{verified:?}");
+        assert!(String::from_utf8_lossy(&verified.stdout).contains("give --revision 3"), "{verified:?}");
         assert!(std::fs::read(saved).expect("a backup").windows(5).any(|bytes| bytes == b"newer"));
         cluster.kill(old);
         cluster.kill(behind);
