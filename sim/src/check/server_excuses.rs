@@ -7,7 +7,8 @@ detcd_core::marks! {
     /// A reason for which a checker of the server level does not apply a rule in full.
     pub enum ServerExcuse {
         /// A write may be lost if a disk was rolled back after it was sent, and no quorum of the disks has had it
-        /// since. That ends when the member exits for its rollback, or when its leader has outlasted its return.
+        /// since. That ends when the member exits for its rollback, or when its leader has outlasted its return. It
+        /// does not apply while a member that has applied the write keeps running without a fault.
         Rollback = "promised-data: excused by a rollback",
         /// The same for a clone, if a fault stopped a member before the clone had met its original. A write counts
         /// for that member only if both of its disks have it.
@@ -23,10 +24,11 @@ detcd_core::marks! {
         NotMetYet = "split-brain: excused before a meeting",
         /// A cluster that the operator has founded on one host of another may take writes beside it.
         ReusedHost = "split-brain: excused on a reused host",
-        /// In an operator's steps, empty members may found a cluster if no member that they list runs with data all the
-        /// while. A sole founder is held back only by a cluster whose other members all take writes, and not for 7 s
-        /// after its host was killed. If that cluster has another ID, all of these members must still run. The founder
-        /// need not stop beside its former cluster if the operator has changed the members or put back a disk since.
+        /// In an operator's steps, empty members may found a cluster if no member with data runs all the while that
+        /// they list or that dials them. A killed host is not dialled for 7 s. A sole founder is held back only
+        /// by a cluster whose other members all take writes. If that cluster has another ID, all of these members must
+        /// still run. The founders need not stop beside their former cluster if the operator has changed the members
+        /// or put back a disk since.
         UnguardedFounder = "split-brain: excused for an unguarded founder",
 
         /// Either a member or its clone may stay, if the member was down or a fault stopped any before they had met.
@@ -38,7 +40,7 @@ detcd_core::marks! {
         FailedProbe = "procedures: excused a probe",
         /// Before the operator follows the advice, nobody has to serve after its steps unless a quorum has kept its
         /// disks, or all were emptied. A displaced founder does not count, nor does an image of a removed member beside
-        /// another history.
+        /// another history, nor a cluster that was founded although an initial member holds earlier writes.
         NoQuorum = "procedures: excused without a quorum",
         /// An emptied member does not count as empty if it has written a WAL, and exited. It may have bootstrapped
         /// just before it met a peer with the data that it had lost.

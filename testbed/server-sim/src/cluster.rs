@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use detcd_core::backup::RECOVERY_BUMP;
 use detcd_history::operator::Seen;
 use detcd_sim::check::{ServerExcuse, ViolationKind};
 use detcd_sim::disk::Disk;
@@ -106,11 +107,12 @@ impl Cluster {
         former
     }
 
-    /// Runs `detcd restore` on a backup, for the member of `unit`. It adds `bump` to the revision.
+    /// Runs `detcd restore` on a backup, for the member of `unit`. It adds `bump` to the revision, which takes no
+    /// flag if that is the default.
     pub async fn restore(&self, machine: MachineId, unit: &Unit, backup: &[u8], bump: u64) -> Exit {
         self.world.lock().machines[machine].volume.provision("backup.db", backup);
         let mut arguments = vec!["restore".into(), "/backup.db".into()];
-        arguments.extend([format!("--bump-revision={bump}"), format!("--mark-compacted={}", bump > 0)]);
+        arguments.extend((bump.cast_signed() != RECOVERY_BUMP).then(|| format!("--bump-revision={bump}")));
         run_process(&self.world, machine, [arguments, unit.identity(&self.world, machine)].concat()).await
     }
 

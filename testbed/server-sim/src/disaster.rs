@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use detcd_core::StoreView;
 use detcd_core::api::{Request, Response, Status};
+use detcd_core::backup::RECOVERY_BUMP;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::Revision;
 use detcd_sim::check::ViolationKind;
-use detcd_sim::check::recovery::compare_restored;
+use detcd_sim::check::recovery::{compare_bumped, compare_restored};
 use detcd_sim::faults::some_of;
 use detcd_sim::finding;
 use detcd_sim::history::Outcome;
@@ -60,11 +61,7 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
     };
     let recovered = match (below(nth(draw, 0), 3), clients.last_backup.take()) {
         (0, Some(file)) => restore(cluster, &file).await,
-        (1, _) => {
-            serve(cluster, survivor, force);
-            world.mark("server: forced a new cluster");
-            Ok(Recovered { members: vec![survivor], revision: served, bump: 0, state: before })
-        }
+        (1, _) => force_new_cluster(clients, survivor, force, served, before).await,
         _ => restore_saved(cluster, survivor, served).await.map(|it| Recovered { state: before.or(it.state), ..it }),
     };
     if let Err(error) = async { check(clients, recovered?).await }.await {
@@ -80,13 +77,41 @@ struct Recovered {
     bump: Revision,
     /// The history, leases, users and roles, if they are known.
     state: Option<StoreView>,
+    /// Whether the lost cluster has applied that revision. A force also commits the rest of its member's log.
+    is_known: bool,
 }
 
-async fn check(clients: &Rc<Clients>, Recovered { members, revision, bump, state }: Recovered) -> Result<(), String> {
+/// Forces a new cluster on the `survivor`, which has served the revision `served`, and has the state `before` if known.
+async fn force_new_cluster(
+    clients: &Rc<Clients>,
+    survivor: MachineId,
+    unit: Unit,
+    served: Revision,
+    before: Option<StoreView>,
+) -> Result<Recovered, String> {
+    let world = clients.world();
+    serve(&clients.cluster, survivor, unit);
+    world.mark("server: forced a new cluster");
+    let first_view = async || world.lock().machines[survivor].first_view.clone().ok_or("it has no state".to_string());
+    let view = ending::retry(world, world.now(), first_view).await.map_err(|why| format!("{survivor}: {why}"))?;
+    let members = vec![survivor];
+    if view.compacted() >= served + RECOVERY_BUMP {
+        let revision = view.compacted() - RECOVERY_BUMP;
+        let is_known = revision == served || before.is_some();
+        return Ok(Recovered { members, revision, bump: RECOVERY_BUMP, state: before, is_known });
+    }
+    if before.as_ref().is_some_and(|before| before.conf_state().voters.len() > 2) {
+        return Err(format!("{survivor} reuses revisions, although the others could write without it"));
+    }
+    Ok(Recovered { members, revision: served, bump: 0, state: before, is_known: true })
+}
+
+async fn check(clients: &Rc<Clients>, recovered: Recovered) -> Result<(), String> {
+    let Recovered { members, revision, bump, state, is_known } = recovered;
     let world = clients.world();
     for machine in members.iter().copied() {
         let keys = read_all(clients, machine, revision + bump).await.map(|response| response.kvs);
-        keys.into_iter().for_each(|keys| world.emit(Event::Recovered { revision, keys }));
+        keys.into_iter().filter(|_| is_known).for_each(|keys| world.emit(Event::Recovered { revision, keys }));
     }
     let serving = ending::retry(world, world.now(), async || ending::probe(clients, members.clone()).await).await;
     serving.map_err(|obstacle| format!("after the recovery, {obstacle}"))?;
@@ -101,7 +126,8 @@ async fn check(clients: &Rc<Clients>, Recovered { members, revision, bump, state
                 return Err(format!("{machine} starts compacted at {}, not {}", view.compacted(), revision + bump));
             }
             Some(state) if bump == 0 => compare_restored(state, &view).map_err(|why| format!("{machine}: {why}"))?,
-            _ => {}
+            Some(state) => compare_bumped(state, &view).map_err(|why| format!("{machine}: {why}"))?,
+            None => {}
         }
     }
     Ok(())
@@ -163,7 +189,13 @@ async fn restore_saved(cluster: &Rc<Cluster>, machine: MachineId, served: Revisi
     let mut verify = vec!["verify".into(), format!("/data/{ORIGINAL}")];
     verify.extend(world.settings.draw.is_multiple_of(2).then(|| "--write-out=json".into()));
     verify.extend(world.lock().machines[machine].key_flag());
-    command(world, machine, [&verify[..], &["--save=/saved.db".into()]].concat()).await?;
+    let members = world.lock().machines[machine].view.conf_state().voters.len();
+    // One of several directories may lack acknowledged writes, and is saved all the same.
+    match command(world, machine, [&verify[..], &["--save=/saved.db".into()]].concat()).await {
+        Err(error) if !error.contains("To accept the loss of later writes, give --revision") => return Err(error),
+        Ok(()) if members > 2 => return Err(format!("`verify --save` on {machine} succeeds without a quorum")),
+        _ => {}
+    }
     world.mark("server: saved a stopped member");
     let saved = world.lock().machines[machine].volume.contents("saved.db");
     let saved = saved.ok_or("a power loss took the file of `verify --save`")?;
@@ -192,7 +224,8 @@ async fn restore(cluster: &Rc<Cluster>, file: &[u8]) -> Result<Recovered, String
     let world = &cluster.world;
     let state = restored_view(file)?;
     let draw = nth(world.settings.draw, 18);
-    let bump = if permille(draw, 250) { 1_000_000 + below(nth(draw, 0), 1 << 40) } else { 0 };
+    let bumps = [0, 0, RECOVERY_BUMP.cast_unsigned(), 1_000_000 + below(nth(draw, 0), 1 << 40)];
+    let bump = bumps[below(draw, 4) as usize];
     let members: Vec<MachineId> = MachineId::first(world.plan.founders).collect();
     let unit = Unit::new(OWNER, RESTORED, &members);
     for machine in members.iter().copied() {
@@ -212,7 +245,7 @@ async fn restore(cluster: &Rc<Cluster>, file: &[u8]) -> Result<Recovered, String
         }
     }
     world.mark("server: restored a cluster");
-    Ok(Recovered { members, revision: state.revision(), bump: bump as Revision, state: Some(state) })
+    Ok(Recovered { members, revision: state.revision(), bump: bump as Revision, state: Some(state), is_known: true })
 }
 
 /// Runs a member of the recovered cluster. Its first start is often interrupted.

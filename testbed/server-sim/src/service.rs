@@ -96,6 +96,7 @@ impl Unit {
         flags.extend(self.requires_all.then(|| "--initial-cluster-require-all".into()));
         if self.is_pod {
             flags.extend(["--statefulset=sim/m", "--kubernetes-credentials-dir=/"].map(String::from));
+            flags.push("--statefulset-record=m-record".into());
             flags.push(format!("--kubernetes-api-url=http://{API_ADDRESS}"));
         }
         flags

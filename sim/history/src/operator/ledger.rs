@@ -3,9 +3,10 @@
 //! It reports each disk to [`Promises`] as a cluster of its own. An image and a backup carry their keys with them. A
 //! sole founder is a rival of its former cluster. Two rules need to know more about the hosts:
 //!
-//! - `split-brain`: empty members found no cluster beside a running member with data that their flags list. Nor does a
-//!   sole one, beside a cluster that lists it and takes writes, unless that may still be connected to its killed host,
-//!   or has another cluster ID and may have lost its leader since.
+//! - `split-brain`: empty members found no cluster beside a running member with data that their flags list, or that
+//!   lists them. Nor does a sole one, beside a cluster that lists it and takes writes, unless that may still be
+//!   connected to its killed host, or has another cluster ID and may have lost its leader since. A cluster takes no
+//!   write once it has met an initial member that holds earlier writes under its cluster ID.
 //! - `procedures`: somebody serves in the end, if a quorum has kept its disks, or if all members were emptied and
 //!   agree on a new cluster. A sole founder is no such quorum once the cluster that it belongs to has served beside it.
 //!   Nor does an old copy of a removed member count, beside a member that may know of the removal.
@@ -19,7 +20,7 @@ use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::steps::Setting;
 
 use super::promises::Promises;
-use super::seen::{ClusterNumber, Origin, Seen};
+use super::seen::{ClusterNumber, MEETING_TIME, Origin, Seen};
 
 /// The flags of a host that a step can change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -86,6 +87,7 @@ struct Host {
     was_removed: bool,
     /// Whether it has lost a disk with data since the first write of the current cluster.
     has_lost_data: bool,
+    started_at: Nanos,
     stopped_at: Nanos,
     /// Until when its peers may not have noticed that it was killed.
     unnoticed_until: Nanos,
@@ -99,6 +101,8 @@ pub(super) struct Ledger {
     seen: BTreeSet<u64>,
     first_seen: Vec<(Nanos, u64)>,
     members_changed_at: Nanos,
+    /// Whether any disk has come from an image or a backup.
+    has_copies: bool,
     pub promises: Promises,
 }
 
@@ -111,7 +115,14 @@ impl Ledger {
             Host { flags: flags.clone(), disk, ..Host::default() }
         };
         let hosts = MachineId::first(count).map(host).collect();
-        Ledger { hosts, seen: BTreeSet::new(), first_seen: Vec::new(), members_changed_at: 0, promises }
+        Ledger {
+            hosts,
+            seen: BTreeSet::new(),
+            first_seen: Vec::new(),
+            members_changed_at: 0,
+            has_copies: false,
+            promises,
+        }
     }
 
     pub fn excuse(&mut self, excuse: ServerExcuse) {
@@ -179,7 +190,12 @@ impl Ledger {
                 let is_live = |it: &MachineId| *it == host || self.serves(*it, *stopped_at);
                 other.disk.members.contains(&host) && other.disk.members.iter().all(is_live) && self.serves(*name, 0)
             }
-            _ => flags.listed.contains(name) && self.serves(*name, 0),
+            _ => {
+                let is_shared = |it: &&MachineId| other.disk.members.contains(it);
+                let is_same_cluster = 2 * flags.listed.iter().filter(is_shared).count() > flags.listed.len();
+                let dials = now >= *unnoticed_until && other.disk.members.contains(&host) && is_same_cluster;
+                (dials || flags.listed.contains(name)) && self.serves(*name, 0)
+            }
         };
         let guards = Vec::from_iter(self.hosts.by_machine().filter(guards).map(|(name, other)| (name, other.starts)));
         // A cluster that has not been seen with this member may take it as one that is late or added.
@@ -192,6 +208,7 @@ impl Ledger {
         own.disk.guards.get_or_insert(guards.clone()).retain(|guard| !forces && guards.contains(guard));
         own.started_with = own.flags.clone();
         own.starts += 1;
+        own.started_at = now;
         own.is_started = true;
     }
 
@@ -201,6 +218,7 @@ impl Ledger {
         let is_copy = origin != Origin::Unknown;
         // Older or restored data may never have known the wiped disks.
         if is_copy {
+            self.has_copies = true;
             self.promises.forget_rivals();
             self.hosts.iter_mut().for_each(|it| it.disk.last_key_before = None);
         }
@@ -265,7 +283,7 @@ impl Ledger {
     ) -> Result<(), Violation> {
         let cluster = self.hosts[host].disk.number;
         let is_first = self.seen.is_disjoint(&keys);
-        let founder_guard = if is_first { self.guard_of_all_founders(host, has_exited) } else { None };
+        let founder_guard = if is_first { self.guard_of_all_founders(host, &has_exited) } else { None };
         if is_first && founder_guard.is_none() && self.hosts.iter().any(|it| it.disk.members.len() > 1) {
             self.excuse(ServerExcuse::UnguardedFounder);
         }
@@ -285,6 +303,7 @@ impl Ledger {
                 }
             }
         }
+        let holder = self.holder_met_by(host, sent_at, &keys).filter(|holder| !has_exited(*holder));
         let own = &mut self.hosts[host];
         own.disk.keys.clone_from(&keys);
         own.disk.predates_restore = false;
@@ -297,11 +316,35 @@ impl Ledger {
         // A restored etcd begins with a low term.
         let wrote = |key| Seen::Wrote { cluster, machine: host, key, sent_at, term: 0 };
         new_keys.into_iter().try_for_each(|key| self.promises.observe(now, wrote(key)))?;
-        founder_guard.map_or(Ok(()), |guard| {
-            let fact = format!("{guard} has been running with data since before its start");
-            let finding = finding!("takes a write in an empty cluster").although(Source::History, fact);
-            Err(finding.by(host).safety("split-brain", now))
-        })
+        let fact = match (founder_guard, holder) {
+            (Some(guard), _) => format!("{guard} has been running with data since before its start"),
+            (_, Some(holder)) => format!("it has met its initial member {holder}, which holds earlier writes"),
+            (None, None) => return Ok(()),
+        };
+        let finding = finding!("takes a write in an empty cluster").although(Source::History, fact);
+        Err(finding.by(host).safety("split-brain", now))
+    }
+
+    /// Returns whether the cluster of `disk`, which has `keys`, was founded from flags although its initial member
+    /// `holder` has earlier writes under the same cluster ID.
+    fn is_disputed_by(&self, disk: &Disk, keys: &BTreeSet<u64>, holder: MachineId) -> bool {
+        let held = &self.hosts[holder].disk;
+        disk.members.contains(&holder)
+            && held.cluster == disk.cluster
+            && held.keys.is_disjoint(keys)
+            && held.keys.first().is_some_and(|first| Some(first) < keys.first())
+    }
+
+    /// Returns such a holder, if it has had the time to meet `host` before a write that was sent at `sent_at`.
+    fn holder_met_by(&self, host: MachineId, sent_at: Nanos, keys: &BTreeSet<u64>) -> Option<MachineId> {
+        let own = &self.hosts[host];
+        let (founded_at, _) = self.first_seen.iter().find(|(_, key)| keys.contains(key))?;
+        let since = own.started_at.max(*founded_at).max(self.promises.disturbed_at());
+        let has_met = |other: &Host| other.is_started && sent_at > since.max(other.started_at) + MEETING_TIME;
+        let mut holders = self.hosts.by_machine().filter(|_| !self.has_copies && self.members_changed_at == 0);
+        holders
+            .find(|(name, other)| has_met(other) && self.is_disputed_by(&own.disk, keys, *name))
+            .map(|(name, _)| name)
     }
 
     /// Returns a guard, if every disk that may have founded the cluster of `writer` has one that still runs.
@@ -339,6 +382,7 @@ impl Ledger {
         let may_be_expelled = |disk: &Disk| {
             let has_diverged = |other: &Disk| !is_related(disk, other) && !disk.keys.is_disjoint(&other.keys);
             disk.is_displaced
+                || self.hosts.machines().any(|holder| self.is_disputed_by(disk, &disk.keys, holder))
                 || disk.may_be_removed && self.hosts.iter().any(|it| it.is_started && has_diverged(&it.disk))
         };
         let has_quorum = |Host { disk, .. }: &Host| {

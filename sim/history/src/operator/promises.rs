@@ -3,9 +3,10 @@
 //! not, so the [ledger](super::ledger) reports each disk as a cluster of its own, and says which of them are rivals.
 //!
 //! - `promised-data`: a member that is ready, or serves a linearizable read, has all keys that were promised. Only an
-//!   undetected rollback excuses the loss of a write, and only until a quorum of the disks has that write. Once the
-//!   members have met again, they agree on what was lost. A forced or restored cluster has no lower term than clients
-//!   have seen of its source. A member that has exited because its data must not vote is not heard again.
+//!   undetected rollback excuses the loss of a write, and only until a quorum of the disks has that write, and not
+//!   while a member runs that has applied it. Once the members have met again, they agree on what was lost. A forced
+//!   or restored cluster has no lower term than clients have seen of its source. A member that has exited because its
+//!   data must not vote is not heard again.
 //! - `split-brain`: two clusters do not both take writes [`MEETING_TIME`] after they met, unless the operator forced
 //!   or restored one, or founded one beside the other on purpose. No link is ever cut, so they have met once the
 //!   younger one serves and the operator has started the members of the older one.
@@ -68,6 +69,8 @@ struct Cluster {
     rollbacks: BTreeMap<MachineId, RangeInclusive<Nanos>>,
     /// The keys that a quorum of the disks has had since the last rollback or clone.
     on_quorum: BTreeSet<u64>,
+    /// The keys that a member has applied which has run undisturbed since the last rollback.
+    held: BTreeSet<u64>,
     /// From when on ready members must agree on those keys.
     reunited_at: Option<Nanos>,
     /// The highest term in a response of this cluster.
@@ -82,11 +85,17 @@ impl Promises {
     /// Notes that a fault has stopped or released a member.
     pub fn note_fault(&mut self, now: Nanos) {
         self.disturbed_at = now;
+        self.clusters.iter_mut().for_each(|cluster| cluster.held.clear());
         if let Some(Twins { cluster, clone, taken_at, .. }) = self.identity.note_fault(now) {
             self.excuses.push(ServerExcuse::EitherTwin);
             self.clusters[cluster].rollbacks.insert(clone, taken_at..=Nanos::MAX);
             self.clusters[cluster].reunited_at = None;
         }
+    }
+
+    /// Returns when a fault has last stopped or released a member.
+    pub(super) fn disturbed_at(&self) -> Nanos {
+        self.disturbed_at
     }
 
     /// Judges that a peer has received a frame from the member on `machine`.
@@ -159,6 +168,10 @@ impl Promises {
             }
             Seen::OnQuorum { cluster, keys } => {
                 self.clusters[cluster].on_quorum.extend(keys);
+                Ok(())
+            }
+            Seen::Held { cluster, keys } => {
+                self.clusters[cluster].held = keys;
                 Ok(())
             }
             Seen::HostReused { cluster, former } => {
@@ -261,6 +274,7 @@ impl Cluster {
         match *undone.end() {
             _ if self.on_quorum.contains(&write.key) => None,
             Nanos::MAX => Some(ServerExcuse::Clone),
+            _ if self.held.contains(&write.key) => None,
             _ => Some(ServerExcuse::Rollback),
         }
     }

@@ -36,6 +36,8 @@ pub enum Seen {
     RolledBack { cluster: ClusterNumber, machine: MachineId, to: Nanos },
     /// A quorum of the members has these keys on disk.
     OnQuorum { cluster: ClusterNumber, keys: BTreeSet<u64> },
+    /// From now on, a running member has applied these keys, until a fault strikes or this is reported again.
+    Held { cluster: ClusterNumber, keys: BTreeSet<u64> },
     /// A service starts a process. It `is_barred` if the last one has exited because its data must not vote, and
     /// neither the flags nor the disk allow more now.
     Starting { machine: MachineId, is_barred: bool },

@@ -6,6 +6,7 @@
 //! * `--force-new-cluster` keeps every committed entry that the member's disk had fsynced, even beyond the commit index
 //!   that the member knew. This holds if a power loss interrupts the first attempt.
 //!   Only a disk that is corrupt, or whose member may have been removed or is too old, may be refused.
+//! * If the others could commit without the member, a force bumps the revision and compacts, and changes nothing else.
 //! * After either, and another power loss, the member elects itself and commits an entry.
 
 // `recovery` requires: 1.5 Snapshot; 4 --force-new-cluster
@@ -131,6 +132,13 @@ fn read(view: &StoreView, request: &ReadRequest) -> Result<Response, Status> {
     execute(view, request, pb::ResponseHeader::default())
 }
 
+/// Like [`read`], without the header and its revision.
+fn read_body(view: &StoreView, request: &ReadRequest) -> Result<Response, Status> {
+    let mut response = read(view, request)?;
+    *response.header_mut() = None;
+    Ok(response)
+}
+
 fn all_keys(revision: Revision) -> ReadRequest {
     let key = Bytes::from_static(&[0]);
     ReadRequest::Range(pb::RangeRequest { key: key.clone(), range_end: key, revision, ..Default::default() })
@@ -159,7 +167,7 @@ impl Readable<'_> {
             reads.extend(listed.roles.into_iter().map(get));
         }
         let execute = |(what, request)| {
-            let result = read(view, &request);
+            let result = read_body(view, &request);
             (what, request, result)
         };
         Readable { view, reads: reads.into_iter().map(execute).collect() }
@@ -167,13 +175,24 @@ impl Readable<'_> {
 
     /// Names a part in which `other` differs, if there is one.
     pub fn difference(&self, other: &StoreView) -> Option<&'static str> {
+        self.differences(other).first().copied()
+    }
+
+    fn differences(&self, other: &StoreView) -> Vec<&'static str> {
         let equal = [
             ("compacted revision", self.view.compacted() == other.compacted()),
             ("leases", self.view.leases_after(None).eq(other.leases_after(None))),
             ("auth status", self.view.auth().is_enabled() == other.auth().is_enabled()),
         ];
-        let reads = self.reads.iter().map(|(what, request, result)| (*what, *result == read(other, request)));
-        equal.into_iter().chain(reads).find(|(_, is_equal)| !is_equal).map(|(what, _)| what)
+        let reads = self.reads.iter().map(|(what, request, result)| (*what, *result == read_body(other, request)));
+        let revision = ("revision", self.view.revision() == other.revision());
+        equal
+            .into_iter()
+            .chain(reads)
+            .chain([revision])
+            .filter(|(_, is_equal)| !is_equal)
+            .map(|(what, _)| what)
+            .collect()
     }
 }
 
@@ -186,6 +205,22 @@ pub fn compare_restored(before: &StoreView, restored: &StoreView) -> Result<(), 
         Some(what) => Err(format!("its backup of revision {} restores with different {what}", before.revision())),
         None => Ok(()),
     }
+}
+
+/// Checks that `bumped` is compacted at a later revision, and otherwise has what clients read from `before`.
+///
+/// # Errors
+/// Returns which part of the state differs.
+pub fn compare_bumped(before: &StoreView, bumped: &StoreView) -> Result<(), String> {
+    let revision = bumped.revision();
+    if revision <= before.revision() || bumped.compacted() != revision {
+        return Err(format!("the bumped revision {revision} is compacted at {}", bumped.compacted()));
+    }
+    let mut differences = Readable::of(before).differences(bumped);
+    differences.retain(|what| !["revision", "history", "compacted revision"].contains(what));
+    differences
+        .first()
+        .map_or(Ok(()), |what| Err(format!("a bump of revision {} changes the {what}", before.revision())))
 }
 
 /// Checks that a forced cluster has the revision `durable`, and the keys that its member had before.

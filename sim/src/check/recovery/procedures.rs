@@ -10,6 +10,7 @@ use detcd_core::{
     DiskError, Effect, HaltReason, Input, Instant, Member, Node, NodeConfig, NodeStatus, Outputs, Role, StoreView,
 };
 
+use super::compare_bumped;
 use crate::check::Finding;
 use crate::disk::{CrashOdds, Disk, SECTOR_BYTES, ValueReaders};
 use crate::key_file::KeyFile;
@@ -50,7 +51,8 @@ pub(super) fn back_up_and_restore(
 }
 
 /// Forces a new cluster, with a power loss during the first attempt and after the second, and returns the store that
-/// the member starts with. Returns `None` if it refuses the disk for a reason that `may_refuse` accepts.
+/// the member starts with, as it was before a bump. Returns `None` if it refuses the disk for a reason that
+/// `may_refuse` accepts.
 pub(super) fn force_new_cluster(
     mut disk: Disk,
     incarnation_id: u64,
@@ -62,6 +64,7 @@ pub(super) fn force_new_cluster(
     // A member that holds its version may refuse a key.
     let config = &NodeConfig { holds_version: config.holds_version && keys.active.is_none(), ..config.clone() };
     let mut alone_in_attempt = None;
+    let mut found = None;
     for (attempt, mut actions_left) in [(1, below(draw, INTERRUPTED_WITHIN)), (2, u64::MAX)] {
         let config = &on_disk(config, &disk).0;
         let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
@@ -74,6 +77,7 @@ pub(super) fn force_new_cluster(
             alone_in_attempt = Some(attempt);
             break;
         }
+        found = Some(survivor.view().clone());
         let forced = survivor.go_on_alone(config, Some(keys.encryption(nth(draw, 4 + attempt))), &mut |action| {
             actions_left = actions_left.checked_sub(1).ok_or_else(|| DiskError::Io("power loss".into()))?;
             disk.perform(action)
@@ -90,7 +94,22 @@ pub(super) fn force_new_cluster(
     // The power loss may have undone the first attempt, and an unsynced entry that added the only other member.
     let was_alone = alone_in_attempt.is_some_and(|attempt| attempt == 1 || caught_up.founding() == incarnation_id);
     // Nothing was forced on a sole member, so it still has to apply the end of its log, which may remove the others.
-    sole(if was_alone { caught_up } else { recovered }).map(Some)
+    match found.filter(|_| !was_alone) {
+        Some(found) => before_bump(found, sole(recovered)?).map(Some),
+        None => sole(caught_up).map(Some),
+    }
+}
+
+/// Checks the bump that has led from the state `found` on the disk to `forced`. Returns the one that has the history.
+fn before_bump(found: StoreView, forced: StoreView) -> Result<StoreView, Finding> {
+    let voters = found.conf_state().voters.len();
+    match forced.revision() - found.revision() {
+        0 if voters > 2 && found.standby().is_none() => {
+            Err(finding!("it keeps its revision, although the other of its {voters} voters could write without it"))
+        }
+        0 => Ok(forced),
+        _ => Ok(compare_bumped(&found, &forced).map(|()| found)?),
+    }
 }
 
 /// Returns `config` with access to the value files on `disk`, and those readers.

@@ -1,45 +1,61 @@
-//! The simulated Kubernetes API, which has one StatefulSet. Its ordinals are the numbers of the machines.
+//! The simulated Kubernetes API, which has one StatefulSet and its record. The ordinals are the machines' numbers.
 
 use std::io::{self, IoSlice, Read as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 
 use detcd::environment::Socket;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub(crate) const API_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1)), 80);
 
 /// What the API answers.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Api {
     pub replicas: usize,
     pub is_deleted: bool,
     pub is_down: bool,
+    pub denies_record: bool,
+    /// The data of the ConfigMap.
+    pub record: Arc<Mutex<Value>>,
 }
 
 impl Api {
     /// Returns a connection that answers one request.
-    pub fn connect(self) -> Box<dyn Socket> {
-        let body = json!({
-            "kind": "StatefulSet",
-            "metadata": {"deletionTimestamp": self.is_deleted.then_some("2026-01-01T00:00:00Z")},
-            "spec": {"replicas": self.replicas, "ordinals": {"start": 1}},
-        });
-        let status = if self.is_down { "503 Service Unavailable" } else { "200 OK" };
-        let response = format!("HTTP/1.1 {status}\r\nconnection: close\r\n\r\n{body}");
-        Box::new(Connection(Mutex::new(Exchange {
-            response: io::Cursor::new(response),
-            is_asked: false,
-            reader: None,
-        })))
+    pub fn connect(&self) -> Box<dyn Socket> {
+        let exchange = Exchange { response: io::Cursor::default(), is_asked: false, reader: None };
+        Box::new(Connection(Mutex::new(exchange), self.clone()))
+    }
+
+    fn answer(&self, request: &str) -> String {
+        let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
+        let (head, patch) = request.split_once("\r\n\r\n").expect("a request is written at once");
+        let is_record = head.contains("/configmaps/");
+        let status = match self {
+            Api { is_down: true, .. } => "503 Service Unavailable",
+            Api { denies_record: true, .. } if is_record => "403 Forbidden",
+            _ => "200 OK",
+        };
+        if head.starts_with("PATCH ") && status == "200 OK" {
+            *record = serde_json::from_str::<Value>(patch).expect("a patch is JSON")["data"].clone();
+        }
+        let body = match is_record {
+            true => json!({"kind": "ConfigMap", "data": *record}),
+            false => json!({
+                "kind": "StatefulSet",
+                "metadata": {"deletionTimestamp": self.is_deleted.then_some("2026-01-01T00:00:00Z")},
+                "spec": {"replicas": self.replicas, "ordinals": {"start": 1}},
+            }),
+        };
+        format!("HTTP/1.1 {status}\r\nconnection: close\r\n\r\n{body}")
     }
 }
 
 #[derive(Debug)]
-struct Connection(Mutex<Exchange>);
+struct Connection(Mutex<Exchange>, Api);
 
 #[derive(Debug)]
 struct Exchange {
@@ -72,9 +88,11 @@ impl Socket for Connection {
 
     fn try_write_vectored(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut exchange = self.lock();
+        let request = Vec::from_iter(pieces.iter().flat_map(|piece| piece.iter().copied()));
+        exchange.response = io::Cursor::new(self.1.answer(&String::from_utf8_lossy(&request)));
         exchange.is_asked = true;
         exchange.reader.take().into_iter().for_each(Waker::wake);
-        Ok(pieces.iter().map(|piece| piece.len()).sum())
+        Ok(request.len())
     }
 
     fn peek(&self) -> Option<u8> {

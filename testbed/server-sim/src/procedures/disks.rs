@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use detcd_core::Listing;
 use detcd_core::backup::inspect;
 use detcd_core::encryption::Keyring;
 use detcd_core::wal::WAL_DIR;
+use detcd_core::{Listing, StoreView};
 use detcd_history::operator::Seen;
 use detcd_sim::disk::Disk;
 use detcd_sim::history::Nanos;
@@ -33,9 +33,12 @@ fn keys_on(disk: &Disk, token: &str) -> BTreeSet<u64> {
         let (_, name, _) = files.iter().find(|(listed, ..)| listed == path).expect("only listed files are read");
         Ok(disk.peek(name, offset, len))
     };
-    let Some(newest) = inspect(&listing, &Keyring::default(), &read).newest else { return BTreeSet::new() };
-    // Clients do not delete. A restore may have compacted older keys, whose loss no rollback excuses.
-    newest.view.events_since(2).filter_map(|event| str::from_utf8(&event.kv?.key).ok()?.parse().ok()).collect()
+    inspect(&listing, &Keyring::default(), &read).newest.map(|newest| keys_in(&newest.view)).unwrap_or_default()
+}
+
+pub(super) fn keys_in(view: &StoreView) -> BTreeSet<u64> {
+    // Clients do not delete. A recovery may have compacted older keys, whose loss no rollback excuses.
+    view.events_since(2).filter_map(|event| str::from_utf8(&event.kv?.key).ok()?.parse().ok()).collect()
 }
 
 impl Operator {

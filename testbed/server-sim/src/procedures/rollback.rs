@@ -1,5 +1,6 @@
 //! Disks that return from snapshots, and the replacement of members whose data is not their cluster's.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use detcd_core::Role;
@@ -10,9 +11,10 @@ use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::below;
 
+use super::disks::keys_in;
 use super::services::{CLONED, DIVERGED, MARKED, ROLLED_BACK, Unit};
 use super::{Kept, Operator};
-use crate::host::world::{SECOND, sleep};
+use crate::host::world::{Machine, SECOND, sleep};
 
 /// How long members that can communicate may be ready with different data.
 const DETECTION_TIME: Nanos = 10 * SECOND;
@@ -53,8 +55,9 @@ impl Operator {
             self.report(Seen::RolledBack { cluster, machine, to: taken_at });
         }
         let survey = self.survey_disks(members.iter().map(|machine| vec![*machine]).collect());
-        let unit = Unit { replaces_itself: self.chance(400), exits: MARKED, ..self.unit(&members) };
         let running: Vec<MachineId> = intact.iter().copied().filter(|it| Some(*it) != lagging).collect();
+        self.report(Seen::Held { cluster, keys: self.applied_by(&running) });
+        let unit = Unit { replaces_itself: self.chance(400), exits: MARKED, ..self.unit(&members) };
         self.start_in_any_order(rolled_back.iter().map(|machine| (*machine, unit.clone())).collect()).await;
         let returned_at = self.world.now();
         self.pause(if self.chance(500) { 2 * SECOND } else { 8 * SECOND }).await;
@@ -67,7 +70,10 @@ impl Operator {
             self.report(Seen::RollbackDetected { cluster, machine: rolled_back[0] });
         }
         // The members with the last writes may be down when the lagging one returns.
-        let rebooting = self.power_off_all(if self.chance(700) { &running } else { &[] });
+        let rebooting = self.power_off_all(if self.chance(600) { &running } else { &[] });
+        if !rebooting.is_empty() {
+            self.report(Seen::Held { cluster, keys: BTreeSet::new() });
+        }
         self.start_in_any_order(stopped).await;
         self.pause(8 * SECOND).await;
         self.start_in_any_order(rebooting).await;
@@ -75,6 +81,15 @@ impl Operator {
         drop(survey);
         self.report(Seen::Reunited { cluster });
         self.replace_marked().await
+    }
+
+    /// Returns the keys that those of `machines` have applied which serve, and are under no fault.
+    fn applied_by(&self, machines: &[MachineId]) -> BTreeSet<u64> {
+        let state = self.world.lock();
+        let hosts = machines.iter().map(|machine| &state.machines[*machine]);
+        let is_calm = |host: &&Machine| host.downs == 0 && host.pauses == 0 && host.slowed_until <= self.world.now();
+        let serving = hosts.filter(|host| host.process.is_some() && host.is_ready).filter(is_calm);
+        serving.flat_map(|host| keys_in(&host.view)).collect()
     }
 
     /// Returns the newest leader among `machines`, and its term.

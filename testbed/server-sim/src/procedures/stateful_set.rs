@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use detcd_history::operator::Origin;
 use detcd_sim::history::Nanos;
@@ -28,6 +29,7 @@ impl Operator {
             self.wipe(machine);
             self.world.lock().machines[machine].peer_port = PEER_PORT;
         }
+        self.world.lock().api = Api::default();
         self.tend(Origin::Flags, ORIGINAL, &[]);
         self.create_pods(if self.chance(300) { 1 } else { self.draw_replicas() }).await;
         self.settle_pods().await?;
@@ -55,7 +57,7 @@ impl Operator {
     fn set_replicas(&self, replicas: usize) {
         self.note(format!("sets {replicas} replicas"));
         let state = &mut *self.world.lock();
-        state.api = Api { replicas, ..Api::default() };
+        state.api = Api { replicas, record: Arc::clone(&state.api.record), ..Api::default() };
         state.tended = MachineId::first(replicas).collect();
     }
 
@@ -122,7 +124,7 @@ impl Operator {
     async fn reinstall_pods(self: &Rc<Self>, replicas: usize) -> Kept {
         let before = self.world.members();
         let is_deleted = self.chance(500);
-        self.world.lock().api = Api { replicas: is_deleted.into(), is_deleted, is_down: false };
+        self.world.lock().api = Api { replicas: is_deleted.into(), is_deleted, ..Api::default() };
         self.pause(6 * SECOND).await;
         self.settle_pods().await?;
         for machine in &before {

@@ -63,9 +63,8 @@ pub(super) async fn unwitnessed_clone(drill: &Drill) -> DrillResult {
         operator.mount(clone, operator.image(original));
         operator.put(original, "new").await?;
         sleep(SECOND).await;
-        let links = [leader, follower].map(|peer| [(peer, original), (original, peer)]).concat();
-        let links = if is_original_down { &[] } else { &links[..] };
-        operator.world.lock().tcp.network.set_cut(links, true);
+        let peers = if is_original_down { &[][..] } else { &[leader, follower] };
+        operator.set_cut(peers, &[original], true);
         if is_original_down {
             operator.kill(original);
         }
@@ -86,7 +85,7 @@ pub(super) async fn unwitnessed_clone(drill: &Drill) -> DrillResult {
         operator.kill(original);
         operator.spawn(clone, &flags);
         operator.read_exit(clone, &[CLONED]).await?;
-        operator.world.lock().tcp.network.set_cut(links, false);
+        operator.set_cut(peers, &[original], false);
         operator.spawn(original, &operator.founding());
         operator.check_serving(&all, "new").await?;
     }
@@ -160,6 +159,103 @@ pub(super) async fn diverged_member(drill: &Drill) -> DrillResult {
         }
         sleep(2 * SECOND).await;
         check_reporting(&operator, &all, 0.0).await?;
+    }
+    Ok(())
+}
+
+/// A member that has acknowledged a write is rolled back, and starts with one that has missed the write. The third has
+/// committed it and runs, but is the last to campaign.
+pub(super) async fn running_holder(drill: &Drill) -> DrillResult {
+    let operator = Operator::new(drill);
+    let [holder, rolled_back, lagging] = operator.found_three().await?;
+    operator.kill(lagging);
+    let older = operator.image(rolled_back);
+    operator.put(holder, "new").await?;
+    sleep(SECOND).await;
+    operator.stop_all();
+    operator.mount(rolled_back, older);
+    operator.spawn(holder, &format!("{} --election-timeout=3000", operator.founding()));
+    sleep(drill.pick(0, 2) as u64 * SECOND).await;
+    [rolled_back, lagging].iter().for_each(|machine| operator.spawn(*machine, &operator.founding()));
+    operator.ready(lagging).await?;
+    operator.check_value(lagging, KEY, "new").await
+}
+
+/// Two members return from disk snapshots, and take a write. The third has compacted a longer history, which may have
+/// used the same terms, and boots while their leader is down.
+pub(super) async fn newer_disk(drill: &Drill) -> DrillResult {
+    let operator = Operator::new(drill);
+    let all @ [first, second, newer] = operator.found_three().await?;
+    let flags = format!("{} --snapshot-count=20 --snapshot-catchup-entries=1", operator.founding());
+    let images = [first, second].map(|machine| (machine, operator.image(machine)));
+    for _ in 0..3 {
+        all.iter().for_each(|machine| operator.spawn(*machine, &flags));
+        operator.ready(newer).await?;
+        for _ in 0..=10 * drill.pick(0, 2) {
+            operator.put(newer, "lost").await?;
+        }
+    }
+    let mut client = operator.client(newer).await?;
+    for round in 0..200 {
+        client.put(KEY, "lost", None).await?;
+        if round == 100 {
+            client.compact(operator.view(newer).revision(), None).await?;
+        }
+    }
+    sleep(2 * SECOND).await;
+    operator.stop_all();
+    for (machine, image) in images {
+        operator.mount(machine, image);
+        operator.spawn(machine, &flags);
+    }
+    operator.ready(first).await?;
+    operator.client(first).await?.put("acknowledged", "yes", None).await?;
+    sleep(SECOND).await;
+    let leader = if operator.leads(first) { first } else { second };
+    operator.kill(leader);
+    operator.spawn(newer, &flags);
+    sleep(5 * SECOND).await;
+    operator.start(leader, &flags).await?;
+    operator.check_value(leader, "acknowledged", "yes").await?;
+    operator.read_exit(newer, &[DIVERGED]).await
+}
+
+/// Copies of all disks run elsewhere, elect a leader in the originals' term, and get ahead. When one copy stops, the
+/// others dial its listed URL. One original may be down.
+pub(super) async fn copied_cluster(drill: &Drill) -> DrillResult {
+    for is_one_down in [false, true] {
+        let operator = Operator::with_spares(drill);
+        operator.found_three().await?;
+        operator.stop_all();
+        let [first, second, third, _, copies @ ..] = machines::<7>();
+        let originals = [first, second, third];
+        let pairs = || originals.into_iter().zip(copies);
+        let listed = pairs().map(|(name, copy)| format!("{name}={}", peer_url(&operator.world, copy)));
+        let listing = Vec::from_iter(listed).join(",");
+        for (name, copy) in pairs() {
+            operator.mount(copy, operator.image(name));
+            operator.spawn(copy, &format!("--name={name} --initial-cluster={listing}"));
+        }
+        operator.ready(copies[0]).await?;
+        for _ in 0..30 {
+            operator.put(copies[0], "drill").await?;
+        }
+        operator.set_cut(&originals, &copies, true);
+        originals.iter().for_each(|machine| operator.spawn(*machine, &operator.founding()));
+        operator.ready(first).await?;
+        operator.put(first, "new").await?;
+        let down = originals.into_iter().find(|machine| is_one_down && !operator.leads(*machine));
+        down.iter().for_each(|machine| operator.kill(*machine));
+        sleep(2 * SECOND).await;
+
+        operator.set_cut(&originals, &copies, false);
+        let stopped = pairs().find(|(name, copy)| Some(*name) != down && !operator.leads(*copy));
+        stopped.iter().for_each(|(_, copy)| operator.kill(*copy));
+        sleep(15 * SECOND).await;
+        for machine in originals.into_iter().filter(|machine| Some(*machine) != down) {
+            ensure!(operator.exit(machine).is_none(), "a copy stops {machine}: {:?}", operator.exit(machine));
+            operator.check_value(machine, KEY, "new").await?;
+        }
     }
     Ok(())
 }

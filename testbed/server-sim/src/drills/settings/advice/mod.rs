@@ -2,9 +2,11 @@
 //! `tests/tidy/tests/tidy/advice.rs` checks that no state lacks one.
 
 mod directories;
+mod foundings;
 mod histories;
 mod operator;
 mod quorums;
+mod recoveries;
 mod starts;
 mod versions;
 
@@ -18,6 +20,10 @@ pub(in crate::drills) const DRILLS: &[(&str, Body)] = drills![
     starts::refused_addition,
     starts::other_name,
     starts::founded_alone,
+    foundings::returning_holder,
+    foundings::unlisted_survivor,
+    foundings::unused_members,
+    foundings::recorded_cluster,
     directories::emptied_directory,
     directories::emptied_and_alone,
     directories::second_bootstrap,
@@ -30,6 +36,12 @@ pub(in crate::drills) const DRILLS: &[(&str, Body)] = drills![
     histories::unwitnessed_clone,
     histories::diverged_member,
     histories::no_agreement,
+    histories::running_holder,
+    histories::newer_disk,
+    histories::copied_cluster,
+    recoveries::connected_watcher,
+    recoveries::lagging_backup,
+    recoveries::directory_of_a_minority,
     quorums::lost_quorum,
     quorums::live_copies,
     versions::old_cluster,

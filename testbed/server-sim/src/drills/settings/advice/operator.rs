@@ -47,6 +47,17 @@ impl Operator {
         Operator(Members::new(drill))
     }
 
+    /// Like [`Operator::new`], with three more machines after the operator's.
+    pub fn with_spares(drill: &Drill) -> Operator {
+        Operator(Members::create(drill, 7, false))
+    }
+
+    /// Cuts or heals all links between two groups of machines.
+    pub fn set_cut(&self, one: &[MachineId], other: &[MachineId], is_cut: bool) {
+        let pairs = one.iter().flat_map(|from| other.iter().flat_map(move |to| [(*from, *to), (*to, *from)]));
+        self.world.lock().tcp.network.set_cut(&Vec::from_iter(pairs), is_cut);
+    }
+
     /// Returns the flags of a founder of three.
     pub fn founding(&self) -> String {
         format!("{} --listen-metrics-urls=http://0.0.0.0:{METRICS_PORT}", self.listing(&machines::<3>()))
@@ -62,9 +73,12 @@ impl Operator {
         self.put(all[0], "old").await?;
         // They agree on their version and bind their directories meanwhile.
         sleep(SECOND).await;
-        let leads = |it: &MachineId| self.world.lock().machines[*it].status.is_some_and(|it| it.role == Role::Leader);
-        all.sort_by_key(|machine| !leads(machine));
+        all.sort_by_key(|machine| !self.leads(*machine));
         Ok(all)
+    }
+
+    pub fn leads(&self, machine: MachineId) -> bool {
+        self.world.lock().machines[machine].status.is_some_and(|it| it.role == Role::Leader)
     }
 
     pub async fn put(&self, machine: MachineId, value: &str) -> DrillResult {
