@@ -121,6 +121,9 @@ pub struct NodeConfig {
     /// Whether the node may bootstrap a new cluster of `members` if its data directory is empty.
     #[doc(alias = "may_bootstrap")]
     pub may_found: bool,
+    /// How long the member has listened for peers before it bootstraps. That counts towards its first election timeout.
+    #[serde(default, skip_serializing_if = "Duration::is_zero")]
+    pub listened: Duration,
     /// Whether the node joins an existing cluster if its data directory is empty. It then receives all state from the
     /// leader, and `members` must list the cluster's current members, including this one. If the cluster has bound this
     /// member to another directory, the node asks to replace that.
@@ -377,6 +380,7 @@ impl NodeConfig {
             client_urls: Vec::new(),
             seed,
             may_found: true,
+            listened: Duration::ZERO,
             joins: false,
             replaces_directory: false,
             seeks_promotion: false,

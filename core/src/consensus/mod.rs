@@ -220,6 +220,7 @@ impl Consensus {
             message_bytes_max: config.append_bytes_max,
         };
         consensus.fix_election_timeout();
+        consensus.raw.raft.election_elapsed = ticks_in(config.listened, config).min(election_ticks - 1);
         consensus
     }
 
@@ -753,8 +754,12 @@ impl Consensus {
 
 /// Returns the election timeout in ticks (heartbeat intervals).
 fn election_ticks(config: &NodeConfig) -> usize {
-    let ticks = config.election_timeout.as_nanos() / config.heartbeat_interval.max(Duration::from_nanos(1)).as_nanos();
-    usize::try_from(ticks).unwrap_or(usize::MAX).clamp(2, 1 << 20)
+    ticks_in(config.election_timeout, config).clamp(2, 1 << 20)
+}
+
+fn ticks_in(duration: Duration, config: &NodeConfig) -> usize {
+    let ticks = duration.as_nanos() / config.heartbeat_interval.max(Duration::from_nanos(1)).as_nanos();
+    usize::try_from(ticks).unwrap_or(usize::MAX)
 }
 
 fn raft_config(config: &NodeConfig, start: &Start, election_ticks: usize) -> raft::Config {

@@ -65,6 +65,7 @@ impl Start {
             unused::discard(config, &dialer.host)?;
         }
         let is_unused = || unused::is_unused(config, &node, &keys.keyring());
+        let began = dialer.host.now();
         let (rule, joining) = self.decide(&mut survey, is_unused).await?;
         let founding = &config.with_wanted_founders(&survey.wanted);
         if let Some(set) = &config.stateful_set {
@@ -73,6 +74,7 @@ impl Start {
         }
         drop(survey);
         if rule == Rule::Agreed {
+            node.listened = LISTEN_TIME.min(dialer.host.now() - began);
             restore::before_bootstrap(founding, &dialer.host).await.map_err(JoinError::Restore)?;
             restore::seed_standby(founding, &dialer.host).await.map_err(StartError::Standby)?;
         } else if config.backups.restore_from.is_some() && joining.is_none() {
