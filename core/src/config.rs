@@ -77,6 +77,9 @@ const COMPRESSION_SINCE: u64 = 5;
 /// The first cluster version whose checkpoints and snapshots say how their last terms began.
 pub(crate) const TERM_STARTS_SINCE: u64 = 8;
 
+/// The first cluster version in which the end of a dispute bumps the revision.
+pub(crate) const DISPUTES_SINCE: u64 = 8;
+
 /// The first cluster version that has a cluster incarnation ID.
 pub(crate) const INCARNATION_ID_SINCE: u64 = 2;
 

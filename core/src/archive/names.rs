@@ -5,6 +5,7 @@
 //!     bases/INDEX-REVISION-TIME-UPLOAD-PARTS               the last part of a base, written after the others
 //!     parts/INDEX-UPLOAD-NUMBER                            its other parts
 //!     receipts/INDEX-REVISION-TIME                         that base was stored; retention deletes this first
+//!     flags/CLUSTER                                        a member's flags would found this other cluster ID
 //!     log/A/B/INDEX-REVISION-TIME-AFTER-SINCE-DIGEST       the entries after AFTER, up to INDEX
 //!     log/diverged                                         two clusters with this identity have written here
 //!     log/closed                                           once `diverged` is deleted, continue in the next branch
@@ -78,6 +79,12 @@ impl History {
     /// Returns this history, or the newest of its later branches among `histories`.
     pub fn newest_branch(self, histories: &[History]) -> History {
         histories.iter().copied().filter(|other| other.trunk() == self.trunk()).fold(self, History::max)
+    }
+
+    /// Returns the name of the object which says that a member's flags would found `cluster`.
+    #[doc(hidden)]
+    pub fn flags_object(self, cluster: ClusterId) -> String {
+        self.join(&format!("flags/{:016x}", cluster.0))
     }
 
     /// Returns the full name of an object of this history.

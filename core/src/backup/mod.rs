@@ -46,11 +46,13 @@ pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect, inspect_revi
 pub use self::inspect::{Lineage, inspect_outline, inspect_within};
 pub use self::read::ReadAt;
 #[doc(hidden)]
-pub use self::restore::RECOVERY_BUMP;
+pub use self::restore::RESTORE_BUMP;
 pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore, restore_with_warnings};
 #[doc(hidden)]
 pub use self::seed::{seed_standby, users_of_backup};
 pub use self::source::{Source, is_unused_database, term_of_backup};
+#[doc(hidden)]
+pub use self::survivor::FORCE_BUMP;
 pub use self::survivor::Survivor;
 pub(crate) use self::value_files::spool_state;
 #[doc(hidden)]

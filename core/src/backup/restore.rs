@@ -29,8 +29,8 @@ pub(super) const FLUSH_ADVICE: &str = concat!(
 /// The TTL of a lease that a restore grants again, because the original one is not known.
 pub(super) const REGRANTED_TTL_S: i64 = 60;
 
-/// What a recovery that may have lost writes adds to the revision by default. etcd recommends it for Kubernetes.
-pub const RECOVERY_BUMP: Revision = 1_000_000_000;
+/// What a restore adds to the revision by default. etcd recommends it for Kubernetes.
+pub const RESTORE_BUMP: Revision = 1_000_000_000;
 
 /// The reason why a backup cannot be restored. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,7 +13,6 @@
 //! its revision and compacts, so that they list again.
 
 use super::inspect::{compress_cold, load, lost};
-use super::restore::RECOVERY_BUMP;
 use super::source::Source;
 use super::value_files::spool_state;
 use super::write::{Perform, Target, term_after, write_state};
@@ -32,10 +31,14 @@ use crate::state_machine::{
     Command, Compressor, MemberAction, MemberChange, StateMachine, StoreView, parse_value_file_name, value_file_name,
 };
 use crate::term_starts::TermStarts;
-use crate::types::{ClusterId, LogIndex, NodeId};
+use crate::types::{ClusterId, LogIndex, NodeId, Revision};
 use crate::values::directory::ValueDirectory;
 use crate::voters::BINDINGS_SINCE;
 use crate::wal::{EntryReader, ReadFile, Recovered, Recovery, WalConfig, directory_ids, draw_directory_id};
+
+/// What a force that may have lost writes adds to the revision. A restore adds more than two of them, so that an
+/// operator who falls back to an earlier backup reuses no revision.
+pub const FORCE_BUMP: Revision = 400_000_000;
 
 /// The key that separates the random draw of the new cluster incarnation ID from other draws.
 const FOUNDING: u64 = 0xf1;
@@ -184,7 +187,7 @@ impl Survivor {
         store.term_starts = TermStarts::default();
         // A standby has its source's revisions, and fetches those that it lacks.
         if may_lack_writes && store.standby().is_none() {
-            store.mvcc.bump_and_compact(RECOVERY_BUMP);
+            store.mvcc.bump_and_compact(FORCE_BUMP);
         }
         let conf_state = ConfState { voters: vec![id], ..ConfState::default() };
         let meta = SnapshotMeta { index: store.applied, term: log.hard_state.term.next(), conf_state };

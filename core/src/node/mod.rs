@@ -163,11 +163,11 @@ impl Node {
         member.presence()
     }
 
-    /// Returns whether the member has no leader, and hears a peer that has committed an entry which it lacks.
+    /// Returns whether the member hears no leader, and no peer that has committed an entry which it lacks.
     #[doc(hidden)]
-    pub fn is_behind_a_peer(&self) -> bool {
+    pub fn may_be_last_survivor(&self) -> bool {
         let Lifecycle::Serving(member) = &self.lifecycle else { return false };
-        member.log.consensus.soft_state().leader == NodeId(0) && member.hears_holder()
+        member.may_be_last_survivor()
     }
 
     /// Returns the index before the first entry of the in-memory log, and the size of its entries' data in bytes. A

@@ -134,6 +134,8 @@ impl Answer {
 pub struct Report {
     /// The cluster ID.
     pub cluster: ClusterId,
+    /// The ID of the cluster that the member's flags would found, or 0.
+    pub flags_cluster: ClusterId,
     /// The cluster incarnation ID.
     pub incarnation: u64,
     /// The cluster version.

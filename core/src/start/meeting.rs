@@ -14,36 +14,41 @@ pub enum Meeting {
     Displaced,
     /// The same, but it has only its bootstrap entries, so it may replace itself.
     Bootstrapped,
-    /// The other member is an initial one that has never joined this cluster, and holds writes under its cluster ID. So
-    /// the founders were wrong to take it for a late one. The cluster raises a [`Dispute`](crate::dispute::Dispute).
-    Disputed,
+    /// The other member holds writes, and this cluster lists it under this ID as an initial one that has never joined.
+    /// So the founders were wrong to take it for a late one. The cluster raises a [`Dispute`](crate::dispute::Dispute).
+    Disputed(NodeId),
 }
 
 /// Judges the member of `own` by the report of a peer. Returns `None` if the two are not in conflict.
 pub fn meet(own: &Report, other: &Report) -> Option<Meeting> {
-    let is_disputed = is_disputed_by(own, other);
+    let dispute = as_holder(own, other).map(Meeting::Disputed);
     if !own.is_apart_from(other) || !other.has_history() {
-        return is_disputed.then_some(Meeting::Disputed);
+        return dispute;
     }
     let is_at_bootstrap = !own.has_history() && own.applied == own.members.len() as u64;
     match is_claimed(own, other) && !own.has_quorum_beyond(other) {
         true if is_at_bootstrap => Some(Meeting::Bootstrapped),
         true if incarnation::is_from_flags(own.incarnation) => Some(Meeting::Displaced),
-        _ if is_disputed => Some(Meeting::Disputed),
+        _ if dispute.is_some() => dispute,
         // A cluster that was restored or forced is meant to differ from its former members, unless they take writes.
         _ => (own.is_from_flags() || other.leader != NodeId(0)).then_some(Meeting::TwoHistories),
     }
 }
 
-/// A cluster that was restored or forced is the operator's choice already. A member that was added has no name until it
-/// starts.
-fn is_disputed_by(own: &Report, other: &Report) -> bool {
-    let has_never_joined = |it: &Listed| !it.name.is_empty() && !it.has_started && it.directory == 0;
-    incarnation::is_from_flags(own.incarnation)
-        && own.cluster == other.cluster
+/// Returns the ID under which `own` lists the other member, if that disputes it. A cluster that was restored or forced
+/// is the operator's choice already.
+fn as_holder(own: &Report, other: &Report) -> Option<NodeId> {
+    // A restore may have had a token of its own. A cluster from other flags is an earlier installation.
+    let is_same_cluster = own.cluster == other.cluster || own.cluster == other.flags_cluster && !other.is_from_flags();
+    let is_rival = incarnation::is_from_flags(own.incarnation)
+        && is_same_cluster
         && other.has_writes
-        && (own.is_apart_from(other) || other.is_freshly_restored())
-        && own.member(other.from).is_some_and(has_never_joined)
+        && (own.is_apart_from(other) || other.is_freshly_restored());
+    let holder = other.member(other.from).filter(|_| is_rival)?;
+    // A member that was replaced has a new ID. One that was added has no name until it starts.
+    let is_holder = |it: &&Listed| it.id == holder.id || it.name == holder.name && it.peer_urls == holder.peer_urls;
+    let has_never_joined = |it: &&Listed| !it.name.is_empty() && !it.has_started && it.directory == 0;
+    own.members.iter().filter(has_never_joined).find(is_holder).map(|it| it.id)
 }
 
 /// Returns whether a pod must be unready, because `other` is another cluster behind the same Service that takes writes.

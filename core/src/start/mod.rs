@@ -124,12 +124,13 @@ impl Evidence<'_> {
         self.entry_to_replace().map_or(&[], |(_, own)| &own.peer_urls)
     }
 
-    /// Returns whether a listed peer is in another cluster, or waits to found that of the flags. Without such a peer,
-    /// the flags may only anticipate the members that a cluster of one is about to add.
+    /// Returns whether a listed peer has the same flags for founding, or is in a cluster that lists this member. Without
+    /// such a peer, the flags may only anticipate the members that a cluster of one is about to add.
     fn shows_listed_cluster(&self) -> bool {
+        let is_own = |cluster| cluster == self.flags.cluster && !self.flags.joins;
         self.answers.iter().any(|answer| match answer {
-            Answer::Empty { founds, .. } => *founds == Some(self.flags.cluster) && !self.flags.joins,
-            Answer::Report(_) => true,
+            Answer::Empty { founds, .. } => founds.is_some_and(is_own),
+            Answer::Report(report) => is_own(report.flags_cluster) || report.find(self.flags).is_some(),
             _ => false,
         })
     }

@@ -66,7 +66,7 @@ rules! {
     LateFounder "late-founder" Join "a peer lists this member as an initial one that has never started";
     LostData "lost-data" Replace "a peer has seen this member start, and it has `--auto-replace`";
     Unused "unused" Discard
-        "the member has only run alone, holds no writes, and a listed peer is in or about to found another cluster";
+        "the member has only run alone, holds no writes, and a peer has the same flags or lists it";
     Asking "asking" Wait "the first request to a peer is still open";
     TooFew "too-few" Wait "too few initial members agree to found the cluster";
     PodsMissing "pods-missing" Wait "not every pod of `--statefulset` has agreed to found the cluster";

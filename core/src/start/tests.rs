@@ -334,12 +334,16 @@ fn only_an_initial_member_that_never_joined_and_holds_writes_disputes_a_cluster_
     let own = founded(listed(3, false));
     let holder = Report { from: NodeId(3), incarnation: new_id(1 << 9, true, true), ..leaderless(started()) };
     let restored = Report { from: NodeId(3), has_writes: true, ..genesis(OURS) };
-    for other in [&holder, &recovered(OURS, holder.clone()), &restored] {
-        assert_eq!(meet(&own, other), Some(Meeting::Disputed));
+    let with_token = Report { flags_cluster: OURS, ..recovered(OTHER, holder.clone()) };
+    let mut replaced = Report { from: NodeId(9), ..holder.clone() };
+    replaced.members[2].id = replaced.from;
+    for other in [&holder, &recovered(OURS, holder.clone()), &restored, &with_token, &replaced] {
+        assert_eq!(meet(&own, other), Some(Meeting::Disputed(NodeId(3))), "{other:?}");
     }
     let harmless = [
         (&own, Report { has_writes: false, ..holder.clone() }),
-        (&own, Report { cluster: OTHER, ..holder.clone() }),
+        (&own, Report { cluster: OTHER, flags_cluster: OURS, ..holder.clone() }),
+        (&own, Report { flags_cluster: OTHER, ..with_token }),
         (&own, Report { from: NodeId(4), ..holder.clone() }),
         (&own, Report { from: NodeId(3), ..own.clone() }),
         (&founded(listed(3, true)), holder.clone()),
@@ -347,7 +351,7 @@ fn only_an_initial_member_that_never_joined_and_holds_writes_disputes_a_cluster_
         (&recovered(OURS, own.clone()), holder.clone()),
     ];
     for (own, other) in harmless {
-        assert_ne!(meet(own, &other), Some(Meeting::Disputed), "{own:?} meets {other:?}");
+        assert!(!matches!(meet(own, &other), Some(Meeting::Disputed(_))), "{own:?} meets {other:?}");
     }
 }
 

@@ -7,7 +7,14 @@ use crate::config::MEMORY_ALARM_SINCE;
 use crate::contract::{Request, Status, quota};
 use crate::digest::Digest;
 use crate::proto::etcdserverpb as pb;
-use crate::types::NodeId;
+use crate::types::{NodeId, Revision};
+
+/// The member ID of a dispute has "2h" in ASCII, above the low bits of the holder's ID.
+pub(crate) const DISPUTE_MARK: u64 = 0x3268;
+pub(crate) const HOLDER_BITS: u32 = 48;
+
+/// What the end of a dispute adds to the revision. The dropped history may have been restored many times.
+pub(super) const DISPUTE_BUMP: Revision = 1_000_000_000_000;
 
 /// An alarm's type and the member that it is raised for.
 pub(crate) type Alarm = (i32, NodeId);
@@ -132,6 +139,11 @@ impl Alarms {
     pub(crate) fn recompute_digest(&self) -> Digest {
         self.iter().fold(Digest::default(), |digest, alarm| digest.with(alarm_digest(alarm)))
     }
+}
+
+/// Returns whether an alarm with this type and member ID is a dispute between two histories.
+pub(crate) fn is_dispute(kind: i32, member_id: u64) -> bool {
+    kind == i32::from(pb::AlarmType::Corrupt) && member_id >> HOLDER_BITS == DISPUTE_MARK
 }
 
 fn to_alarm_member((alarm, NodeId(member_id)): Alarm) -> pb::AlarmMember {

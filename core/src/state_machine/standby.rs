@@ -21,7 +21,7 @@ use crate::types::{LeaseId, Revision};
 pub const PLACEHOLDER_TTL_S: i64 = 60;
 
 /// A forced promotion must stay far below the highest revision that a checkpoint may have.
-const BUMPED_REVISION_MAX: Revision = Revision::MAX / 4;
+pub(super) const BUMPED_REVISION_MAX: Revision = Revision::MAX / 4;
 
 impl pb::StandbyState {
     pub(super) fn digest(&self) -> Digest {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::alarm::Alarms;
+use super::alarm::{Alarms, DISPUTE_BUMP, is_dispute};
 use super::auth::Auth;
 use super::command::{Command, MemberAction, MemberChange};
 use super::lease::Leases;
@@ -11,10 +11,11 @@ use super::mvcc::Mvcc;
 use super::put::Put;
 use super::record::Record;
 use super::size::Size;
+use super::standby::BUMPED_REVISION_MAX;
 use super::txn;
 use super::value_file::{ReadError, Unreadable};
 use super::{Applied, Asker, LeaseChange};
-use crate::config::PROPORTIONAL_SWEEP_SINCE;
+use crate::config::{DISPUTES_SINCE, PROPORTIONAL_SWEEP_SINCE};
 use crate::contract::{Request, Response, Status};
 use crate::digest::Digest;
 use crate::key_range::KeyRange;
@@ -111,7 +112,7 @@ impl Store {
         } else if let Some(revoke) = &request.lease_revoke {
             self.revoke(revoke, changes)
         } else if let Some(alarm) = &request.alarm {
-            let alarms = self.alarms.request(alarm);
+            let alarms = self.change_alarms(alarm);
             Ok(Response::Alarm(pb::AlarmResponse { header: header(self.mvcc.revision()), alarms }))
         } else if let Some(update) = &request.member_update {
             self.members.update(NodeId(update.id), &update.peer_ur_ls)?;
@@ -269,6 +270,18 @@ impl Store {
                 changes.push(LeaseChange::Checkpointed { id, remaining_s: lease.remaining_s });
             }
         }
+    }
+
+    /// The end of a dispute drops the holder's history, which clients may have seen. A bump makes them list again.
+    fn change_alarms(&mut self, request: &pb::AlarmRequest) -> Vec<pb::AlarmMember> {
+        let alarms = self.alarms.request(request);
+        let ends_dispute = request.action == i32::from(pb::alarm_request::AlarmAction::Deactivate)
+            && alarms.iter().any(|alarm| is_dispute(alarm.alarm, alarm.member_id));
+        let may_bump = self.standby().is_none() && self.mvcc.revision() < BUMPED_REVISION_MAX;
+        if ends_dispute && may_bump && self.settled.version >= DISPUTES_SINCE {
+            self.mvcc.bump_and_compact(DISPUTE_BUMP);
+        }
+        alarms
     }
 
     /// Revokes a lease and deletes its keys, in byte order and in one revision (contract, section 1.3;

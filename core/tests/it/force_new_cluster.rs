@@ -2,7 +2,7 @@
 //! data.
 
 use detcd_core::api::{Request, Response};
-use detcd_core::backup::{RECOVERY_BUMP, Survivor};
+use detcd_core::backup::{FORCE_BUMP, Survivor};
 use detcd_core::encryption::{Encryption, Entropy, Keyring, MasterKey};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::KeyValue;
@@ -92,7 +92,7 @@ fn the_last_member_goes_on_with_everything_and_the_cluster_grows_again() {
     lose_all(&mut cluster);
     assert_eq!(survivor(&mut cluster, 1).expect("it is whole").1, [1, 3]);
     let after = force(&mut cluster, 1, usize::MAX).expect("forcing succeeds");
-    assert_eq!([after.revision(), after.compacted()], [before.revision() + RECOVERY_BUMP; 2]);
+    assert_eq!([after.revision(), after.compacted()], [before.revision() + FORCE_BUMP; 2]);
     assert_eq!(after.alarms(), before.alarms());
     assert!(survivor(&mut cluster, 1).expect("it is whole").1.is_empty(), "there is nobody left to go on without");
     cluster.open(1);
@@ -233,7 +233,7 @@ fn whenever_it_is_interrupted_the_member_has_all_it_had_in_the_former_cluster_or
         cluster.open(0);
         cluster.run_ms(3_000);
         sizes.push(cluster.node(0).view().members().count());
-        let bump = if sizes.last() == Some(&1) { RECOVERY_BUMP } else { 0 };
+        let bump = if sizes.last() == Some(&1) { FORCE_BUMP } else { 0 };
         assert_eq!((&cluster.halted[0], cluster.node(0).view().revision()), (&None, revision + bump));
         cluster.kill(0);
         cluster.disks[0] = interrupted;
@@ -245,7 +245,7 @@ fn whenever_it_is_interrupted_the_member_has_all_it_had_in_the_former_cluster_or
         cluster.open(0);
         assert_eq!(cluster.leader(), 0);
         let view = cluster.node(0).view();
-        assert_eq!((view.members().count(), view.revision()), (1, revision + RECOVERY_BUMP));
+        assert_eq!((view.members().count(), view.revision()), (1, revision + FORCE_BUMP));
         cluster.kill(0);
         if is_done {
             break;
@@ -344,7 +344,7 @@ fn a_longer_temporary_checkpoint_of_an_interrupted_attempt_does_not_corrupt_the_
     cluster.open(0);
     cluster.run_ms(3_000);
     assert_eq!(cluster.halted[0], None);
-    assert_eq!(cluster.node(0).view().revision(), revision + RECOVERY_BUMP);
+    assert_eq!(cluster.node(0).view().revision(), revision + FORCE_BUMP);
 }
 
 #[test]
@@ -372,7 +372,7 @@ fn the_revision_is_bumped_unless_every_quorum_had_the_survivor() {
         }
         let config = cluster.config(0).clone();
         let view = found.go_on_alone(&config, None, &mut |action| Ok(cluster.disk(0, action))).expect("it is forced");
-        let expected = if is_bumped { (1_000_000_002, 1_000_000_002) } else { (2, 0) };
+        let expected = if is_bumped { (400_000_002, 400_000_002) } else { (2, 0) };
         assert_eq!((view.revision(), view.compacted()), expected, "{size} members");
     }
 }

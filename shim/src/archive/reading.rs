@@ -42,12 +42,12 @@ pub(crate) fn format_time(unix_ms: u64) -> String {
 impl<'a> ArchiveReader<'a> {
     /// Finds the histories at `location`. It is an error if there is none.
     pub fn new(blocking: &'a Blocking, location: &Location) -> Result<ArchiveReader<'a>, String> {
-        let reader = ArchiveReader::list(blocking, location, RETRY_TIMEOUT)?;
+        let reader = ArchiveReader::find(blocking, location, RETRY_TIMEOUT)?;
         if reader.histories.is_empty() { Err(format!("there is no archive at {location}")) } else { Ok(reader) }
     }
 
     /// Finds the histories at `location`, if any. Each request is retried for `retry_timeout`.
-    pub fn list(blocking: &'a Blocking, location: &Location, retry_timeout: Duration) -> Result<Self, String> {
+    pub fn find(blocking: &'a Blocking, location: &Location, retry_timeout: Duration) -> Result<Self, String> {
         let (root, named) = location.split_history().unzip();
         let root = root.unwrap_or_else(|| location.clone());
         let store = Store::open(&blocking.host, &root, retry_timeout)?;

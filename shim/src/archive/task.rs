@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use detcd_core::Instant;
 use detcd_core::archive::{Archiver, Backlog, Event, Health, MemberState, Page, Reply, Request};
 use detcd_core::encryption::Keyring;
@@ -83,6 +84,22 @@ impl Executor {
     }
 }
 
+/// The last attempt to store [`Task::flags_object`].
+#[derive(Default)]
+struct FlagsRecord {
+    stored: Option<String>,
+    retry_at: Instant,
+}
+
+impl FlagsRecord {
+    fn is_due(&self, name: &str, now: Instant) -> bool {
+        self.stored.as_deref() != Some(name) && now >= self.retry_at
+    }
+}
+
+/// The pause before that attempt is repeated.
+const FLAGS_PAUSE: Duration = Duration::from_secs(30);
+
 const GET: &str = "get";
 const DELETE: &str = "delete";
 
@@ -106,6 +123,7 @@ impl Task {
         mut stops: watch::Receiver<bool>,
     ) {
         let mut is_flushing = false;
+        let mut flags = FlagsRecord::default();
         loop {
             if !is_flushing && *stops.borrow_and_update() {
                 is_flushing = true;
@@ -117,6 +135,9 @@ impl Task {
                 let request = self.archiver.request();
                 let reply = self.execute(executor, request).await;
                 self.archiver.complete(self.calls.host().now(), reply);
+            } else if let Some(name) = self.flags_object().filter(|name| flags.is_due(name, self.calls.host().now())) {
+                let reply = self.execute(executor, Request::Put { name: name.clone(), body: Bytes::new() }).await;
+                flags = FlagsRecord { stored: reply.map(|_| name), retry_at: self.calls.host().now() + FLAGS_PAUSE };
             } else if is_flushing && self.archiver.is_retrying() {
                 self.calls.host().sleep(self.poll_interval).await;
             } else if is_flushing {
@@ -125,6 +146,14 @@ impl Task {
                 self.calls.host().within(self.poll_interval, stops.changed()).await;
             }
         }
+    }
+
+    /// Returns the object that ties the archived history to the member's flags, if those would found another cluster
+    /// ID, as after a restore with a token of its own. Empty members with such flags then find the history.
+    fn flags_object(&self) -> Option<String> {
+        let history = self.archiver.restorable().and(self.archiver.history())?;
+        let cluster = *self.calls.published().flags_cluster.get()?;
+        (cluster != history.cluster_id).then(|| history.flags_object(cluster))
     }
 
     /// Shows the archiver its member, and updates the metrics and the log. Returns whether it has planned a request.

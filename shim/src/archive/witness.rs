@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use detcd_core::StoreView;
-use detcd_core::archive::{Archive, History, Point, Target};
+use detcd_core::archive::{Archive, History, Objects as _, Point, Target};
 use detcd_core::encryption::Keyring;
 use detcd_core::types::{ClusterId, LeaseId};
 use tokio::sync::oneshot;
@@ -77,10 +77,15 @@ fn describe(reader: &ArchiveReader<'_>, (history, end): (History, Point)) -> Arc
     Archived { url: format!("{}/{history}", reader.root), end }
 }
 
-/// Returns the histories of `cluster` with their newest points.
+/// Returns the histories of `cluster`, or of members whose flags would found it, with their newest points.
 fn ends(reader: &ArchiveReader<'_>, cluster: ClusterId) -> Result<Vec<(History, Point)>, String> {
     let mut ends = Vec::new();
-    for history in reader.histories.iter().filter(|history| history.cluster_id == cluster) {
+    for history in &reader.histories {
+        let object = history.flags_object(cluster);
+        let (dir, _) = object.rsplit_once('/').expect("it is in a directory");
+        if history.cluster_id != cluster && !reader.list(dir)?.contains(&object) {
+            continue;
+        }
         ends.extend(Archive::open(reader, *history, &Keyring::default())?.newest().map(|end| (*history, end)));
     }
     Ok(ends)
@@ -93,7 +98,7 @@ async fn read<T: Send + 'static>(
     work: impl FnOnce(&ArchiveReader<'_>) -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     let location = location.clone();
-    let read = move || work(&ArchiveReader::list(&Blocking::new()?, &location, RETRY_TIMEOUT)?);
+    let read = move || work(&ArchiveReader::find(&Blocking::new()?, &location, RETRY_TIMEOUT)?);
     let (done, result) = oneshot::channel();
     host.dedicated("archive-witness", async move { drop(done.send(read())) }).map_err(|error| error.to_string())?;
     result.await.map_err(|error| error.to_string())?

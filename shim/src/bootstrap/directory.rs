@@ -155,5 +155,6 @@ pub(super) fn is_replacement_pending(data_dir: &Path) -> bool {
 pub(super) fn clear_markers(data_dir: &Path) -> Result<(), DataDirError> {
     [Marker::Cloned, Marker::Displaced, Marker::Diverged, Marker::Unusable, Marker::RolledBack, Marker::Replacing]
         .into_iter()
+        .chain([Marker::Behind])
         .try_for_each(|it| it.set(data_dir, false))
 }

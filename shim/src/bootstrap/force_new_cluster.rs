@@ -58,8 +58,8 @@ pub enum ForceError {
     /// The archive has writes that the member lacks.
     #[error(
         "--force-new-cluster: this member ends at revision {revision}, but the archive has later writes, up to \
-        revision {archived}; nothing was written. Keep them with `detcd restore {url} --data-dir NEW`, or start \
-        without --archive-url once to accept their loss"
+        revision {archived}; its data is unchanged. Keep them with `detcd restore {url} --data-dir NEW` and the \
+        member's --name and --initial-* flags, or start without --archive-url once to accept their loss"
     )]
     ArchiveIsNewer {
         /// The member's revision.
@@ -142,7 +142,8 @@ pub async fn begin(
             "the new cluster lacks acknowledged writes, because this member's disk was rolled back"
         );
     }
-    if others.is_empty() && (Marker::Displaced.is_set(&config.data_dir) || has_unlisted_peers(config)) {
+    let is_marked = [Marker::Displaced, Marker::Behind].iter().any(|marker| marker.is_set(&config.data_dir));
+    if others.is_empty() && (is_marked || has_unlisted_peers(config)) {
         tracing::warn!(hint = "remove --force-new-cluster", "keeping this member's own cluster");
     } else if others.is_empty() {
         tracing::warn!("--force-new-cluster has no effect: this member is already the only one; remove the flag");
@@ -172,7 +173,8 @@ async fn force(
 ) -> Result<Vec<String>, ForceError> {
     let mut survivor = find_survivor(node, encryption.as_ref(), dir)?;
     let markers = [Marker::Displaced, Marker::Diverged, Marker::RolledBack, Marker::Cloned, Marker::Unusable];
-    if markers.iter().any(|marker| marker.is_set(&config.data_dir)) {
+    let is_behind = Marker::Behind.is_set(&config.data_dir);
+    if is_behind || markers.iter().any(|marker| marker.is_set(&config.data_dir)) {
         survivor.distrust();
     }
     check_archive(config, survivor.view(), encryption.as_ref(), &dialer.host).await?;
@@ -185,7 +187,7 @@ async fn force(
             "the forced member is listed at other peer URLs than it advertises"
         );
     }
-    if survivor.is_independent() && !has_unlisted_peers(config) {
+    if survivor.is_independent() && !has_unlisted_peers(config) && !is_behind {
         return Ok(Vec::new());
     }
     if survivor.breaks_hold(node) {
@@ -239,6 +241,8 @@ async fn check_archive(
     match found.unwrap_or(Err("no answer".into())) {
         Ok(None) => {}
         Ok(Some(Archived { url, end })) => {
+            // The force that accepts the loss runs without the archive.
+            Marker::Behind.set(&config.data_dir, true)?;
             return Err(ForceError::ArchiveIsNewer { revision: view.revision(), archived: end.revision, url });
         }
         Err(error) => tracing::warn!(error, "cannot tell whether the archive has writes that this member lacks"),
@@ -268,8 +272,8 @@ async fn check_unreachable(
         tracing::info!("remote-peer-name" = other.name, %url, "checking that the other member is not running");
         match occupant(dialer, &url, ANSWER_TIME_MAX).await {
             Occupant::Nobody | Occupant::Empty => {}
-            Occupant::MemberOf(other_cluster) if other_cluster != view.cluster_id() => {}
             Occupant::MemberOf(_) if is_disputed(&url).await => has_rival = true,
+            Occupant::MemberOf(other_cluster) if other_cluster != view.cluster_id() => {}
             Occupant::MemberOf(_) | Occupant::Unknown => {
                 return Err(ForceError::IsAnswered { member: NodeId(other.id), url });
             }

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use detcd_core::api::{ReadRequest, Response, Status, read};
-use detcd_core::backup::{RECOVERY_BUMP, Restored, Revisions, Source, hash_kv_in_etcd, restore_with_warnings};
+use detcd_core::backup::{RESTORE_BUMP, Restored, Revisions, Source, hash_kv_in_etcd, restore_with_warnings};
 use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
 use detcd_core::standby::takeover::Fence;
@@ -259,7 +259,7 @@ fn check_unchanged(args: &Migrate, old: &Standing) -> Result<(), String> {
             view.auth().is_enabled() != is_enabled || view.auth().revision() > old.max(2)
         };
         // `--restore-from` bumps the revision.
-        let is_written = view.revision() > old.revision && view.revision() != old.revision + RECOVERY_BUMP;
+        let is_written = view.revision() > old.revision && view.revision() != old.revision + RESTORE_BUMP;
         if is_written || old.auth.is_some_and(differs) {
             return Err(format!(
                 "the new cluster has changed keys or users: {name} has revision {}, and the old cluster {}. To keep \

@@ -30,6 +30,8 @@ pub(crate) enum Marker {
     RolledBack,
     /// A quorum has another history. The data is never moved aside, because it may have writes that they lack.
     Diverged,
+    /// A force has been refused, because the archive has writes that the member lacks.
+    Behind,
     /// The data is being moved aside, after which the member joins its cluster.
     Replacing,
     /// The files of an unused member are being deleted, after which the directory is empty.
@@ -48,6 +50,7 @@ impl Marker {
             Marker::Unusable => "member/unusable",
             Marker::RolledBack => "member/rolled-back",
             Marker::Diverged => "member/diverged",
+            Marker::Behind => "member/behind",
             Marker::Replacing => "member/replacing",
             Marker::Discarding => "member/discarding",
             Marker::Restoring => "member/restoring",

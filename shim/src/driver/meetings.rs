@@ -44,14 +44,13 @@ impl Meetings {
     pub(crate) fn record(&self, now: Instant, own: &Report, other: &Report) {
         let Some(meeting) = meet(own, other) else { return };
         let halt = match meeting {
-            Meeting::TwoHistories | Meeting::Disputed => None,
+            Meeting::TwoHistories | Meeting::Disputed(_) => None,
             Meeting::Displaced => Some(HaltReason::Displaced { by: other.from }),
             Meeting::Bootstrapped => Some(HaltReason::Bootstrapped { by: other.from }),
         };
-        let next_step = match meeting {
-            Meeting::Disputed => Impasse::Disputed(other.from).advice(),
-            // The holder's side must name the same commands.
-            _ if meet(other, own) == Some(Meeting::Disputed) => Impasse::Disputed(own.from).advice(),
+        // The holder's side must name the same commands.
+        let next_step = match (meeting, meet(other, own)) {
+            (Meeting::Disputed(holder), _) | (_, Some(Meeting::Disputed(holder))) => Impasse::Disputed(holder).advice(),
             _ => LEAVE_WRONG_CLUSTER.into(),
         };
         limited!(
@@ -78,8 +77,8 @@ impl Meetings {
             if shares_service && yields_service(own, other) {
                 state.yielded_at = Some(now);
             }
-            if meeting == Meeting::Disputed {
-                state.holders.insert(other.from, other.clone());
+            if let Meeting::Disputed(holder) = meeting {
+                state.holders.insert(holder, other.clone());
                 self.holder_met.notify_one();
             }
         });

@@ -38,6 +38,8 @@ pub struct MemberStatus {
     pub has_users_or_leases: bool,
     /// Whether its cluster has a [dispute](detcd_core::dispute).
     pub is_disputed: bool,
+    /// The ID of the cluster that its flags would found.
+    pub flags_cluster: u64,
     /// The ID of each member's bound directory, or 0.
     pub directories: BTreeMap<u64, u64>,
     /// Which process answers for the member.
@@ -125,6 +127,7 @@ impl MemberStatus {
             incarnation: view.founding(),
             has_users_or_leases: view.auth().revision() > 1 || view.leases().next().is_some(),
             is_disputed: detcd_core::dispute::is_disputed(view),
+            flags_cluster: published.flags_cluster.get().map_or(0, |cluster| cluster.0),
             directories: view.members().map(|it| (it.id, view.directory_of(NodeId(it.id)))).collect(),
             presence: published.presence(),
             following: published.following(),

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 
 use detcd_core::clones::{Presence, Twin};
-use detcd_core::types::NodeId;
+use detcd_core::types::{ClusterId, NodeId};
 use detcd_core::{MemoryUse, Node, NodeStatus, StoreView};
 use tokio::sync::watch;
 
@@ -24,8 +24,10 @@ pub struct Published {
     is_hash_urgent: AtomicBool,
     /// See [`Node::damaged_values`].
     pub(crate) damaged_values: AtomicU64,
-    /// See [`Node::is_behind_a_peer`].
-    pub(crate) is_behind_a_peer: AtomicBool,
+    /// See [`Node::may_be_last_survivor`].
+    pub(crate) may_be_last_survivor: AtomicBool,
+    /// The ID of the cluster that the member's flags would found.
+    pub(crate) flags_cluster: OnceLock<ClusterId>,
     presence: Mutex<Option<Presence>>,
     /// The other process of this member for which this one must exit, and the peer that has reported it.
     yields_to: watch::Sender<Option<(NodeId, Twin)>>,
@@ -65,7 +67,8 @@ impl Published {
             watchers: AtomicUsize::new(0),
             is_hash_urgent: AtomicBool::new(false),
             damaged_values: AtomicU64::new(0),
-            is_behind_a_peer: AtomicBool::new(false),
+            may_be_last_survivor: AtomicBool::new(false),
+            flags_cluster: OnceLock::new(),
             presence: Mutex::default(),
             yields_to: watch::Sender::default(),
             usage: Mutex::default(),
@@ -109,7 +112,7 @@ impl Published {
         self.watchers.store(node.watcher_count(), Ordering::Relaxed);
         self.is_hash_urgent.store(node.is_hash_urgent(), Ordering::Relaxed);
         self.damaged_values.store(node.damaged_values(), Ordering::Relaxed);
-        self.is_behind_a_peer.store(node.is_behind_a_peer(), Ordering::Relaxed);
+        self.may_be_last_survivor.store(node.may_be_last_survivor(), Ordering::Relaxed);
         self.publish_presence(node.presence());
     }
 

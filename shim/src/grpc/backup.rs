@@ -8,7 +8,7 @@ use detcd_core::api::{self, STORAGE_VERSION};
 use detcd_core::backup::BackupWriter;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::state_machine::ReadError;
-use detcd_core::types::{NodeId, Revision};
+use detcd_core::types::Revision;
 use detcd_core::{Phase, StoreView};
 use detcd_wire::grpc::{Code, Status};
 use sha2::{Digest, Sha256};
@@ -59,14 +59,14 @@ impl Services {
             read = health::read(&self.calls, false).await;
         }
         let node = self.calls.status();
-        let is_behind = self.calls.published().is_behind_a_peer.load(Ordering::Relaxed);
+        let may_be_last = self.calls.published().may_be_last_survivor.load(Ordering::Relaxed);
         let reason = match read {
             Ok(()) => match self.source_answers().await {
                 Ok(()) => return self.catch_up_with_source().await,
                 Err(why) => format!("the standby's source does not answer: {why}"),
             },
             Err(api::Status::Corrupt) => "no quorum has this member's data".into(),
-            Err(_) if node.phase == Phase::Serving && node.leader == NodeId(0) && !node.is_stranded && !is_behind => {
+            Err(_) if node.phase == Phase::Serving && may_be_last && !node.is_stranded => {
                 "this member reaches no quorum".into()
             }
             Err(why) => return Err(status::to_grpc(why)),

@@ -75,9 +75,10 @@ impl Impasse {
                 new cluster from it"
                 .into(),
             Impasse::Disputed(holder) => format!(
-                "the cluster was founded without member {holder}, which holds earlier writes, so it takes no writes \
-                 now. To keep that member's history, restart it with --force-new-cluster; to keep the newer cluster, \
-                 run `etcdctl member remove {holder}` there. Then add the losing members again, with empty directories"
+                "the cluster was founded without its member {holder}, whose host holds earlier writes, so it takes no \
+                 writes now. To keep that history, restart its member with --force-new-cluster; to keep the newer \
+                 cluster, run `etcdctl member remove {holder}` there. Then add the losing members again, with empty \
+                 directories"
             ),
             Impasse::AwaitsSignal => "the next start adds this member again, because of --auto-join".into(),
             Impasse::MovedDirectory => "Mount the volumes before the member starts".into(),

@@ -1,4 +1,5 @@
-//! Raises the alarm of a [`Dispute`] after a meeting that calls for it, and lifts it once its holder is removed.
+//! Raises the alarm of a [`Dispute`] after a meeting that calls for it, and lifts it once its holder is removed or has
+//! joined.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use detcd_core::api::Caller;
 use detcd_core::dispute::{Dispute, disputes, is_disputed};
 use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_core::start::{Meeting, Report, meet};
+use detcd_core::types::NodeId;
 
 use crate::driver::calls::Calls;
 use crate::driver::health;
@@ -25,7 +27,7 @@ pub(super) async fn run(calls: Arc<Calls>) {
     while status.borrow_and_update().phase.takes_part() {
         holders.extend(meetings.take_holders());
         for (holder, report) in std::mem::take(&mut holders) {
-            if !raise(&calls, &report).await {
+            if !raise(&calls, holder, &report).await {
                 holders.insert(holder, report);
             }
         }
@@ -46,10 +48,10 @@ pub(super) async fn run(calls: Arc<Calls>) {
     }
 }
 
-/// Raises the alarm for the member of `other`, if the committed state still calls for it. This member may have judged
-/// the meeting before it had applied that member's join. Returns whether that is done.
-async fn raise(calls: &Calls, other: &Report) -> bool {
-    let dispute = Dispute::with(other.from);
+/// Raises the alarm for `holder`, which has sent `other`, if the committed state still calls for it. This member may
+/// have judged the meeting before it had applied that member's join. Returns whether that is done.
+async fn raise(calls: &Calls, holder: NodeId, other: &Report) -> bool {
+    let dispute = Dispute::with(holder);
     if disputes(&calls.view()).contains(&dispute) {
         return true;
     }
@@ -57,6 +59,6 @@ async fn raise(calls: &Calls, other: &Report) -> bool {
         return false;
     }
     let own = MemberList::of(calls.published(), calls.host()).map(|list| list.report());
-    own.is_some_and(|own| meet(&own, other) != Some(Meeting::Disputed))
+    own.is_some_and(|own| meet(&own, other) != Some(Meeting::Disputed(holder)))
         || calls.call(Caller::Member, dispute.request(AlarmAction::Activate)).await.is_ok()
 }

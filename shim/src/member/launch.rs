@@ -120,6 +120,7 @@ impl Launch {
     }
 
     async fn run(mut self, node: NodeConfig) -> Result<Launched, StartError> {
+        self.handles.published.flags_cluster.get_or_init(|| self.start.config.members().0);
         let (dir, node) = self.start.prepare(node, &self.keys).await?;
         let directories = OwnDirectories::open(&dir);
         self.start_driver(node, Arc::clone(&dir))?;

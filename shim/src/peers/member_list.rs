@@ -64,6 +64,7 @@ impl MemberList {
         let directory_of = |member: &pb::Member| status.directories.get(&member.id).copied().unwrap_or(0);
         Report {
             cluster: ClusterId(header.cluster_id),
+            flags_cluster: ClusterId(status.flags_cluster),
             incarnation: status.incarnation,
             version: status.cluster_version,
             from: NodeId(header.member_id),

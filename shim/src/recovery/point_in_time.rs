@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use detcd_core::archive::{Archive, ReadError, Selected, Target};
-use detcd_core::backup::{BackupWriter, Inspected, RECOVERY_BUMP, Revisions};
+use detcd_core::backup::{BackupWriter, Inspected, RESTORE_BUMP, Revisions};
 use detcd_core::encryption::Keyring;
 use detcd_core::state_machine::PLACEHOLDER_TTL_S;
 use detcd_core::types::{NodeId, Revision, Term};
@@ -27,7 +27,7 @@ impl PointInTime {
     /// Returns the adjustment for a new cluster. No source proves that clients have seen no later revisions, so by
     /// default they are made to list again.
     pub(crate) fn revisions(&self) -> Revisions {
-        self.revisions_with(RECOVERY_BUMP)
+        self.revisions_with(RESTORE_BUMP)
     }
 
     /// Returns the adjustment for a backup of a data directory. By default, that is left to its restore.
@@ -150,14 +150,14 @@ pub(crate) fn for_new_cluster(
     let mut revisions = point.revisions();
     let (highest, term) = highest_in_archive(reader, keyring)?;
     // The cluster of an earlier restore may have got further than its archive.
-    let margin = if point.bump.is_none() { RECOVERY_BUMP / 2 } else { 0 };
+    let margin = if point.bump.is_none() { RESTORE_BUMP / 2 } else { 0 };
     let is_reused = view.revision().saturating_add(revisions.bump - margin) < highest;
     if is_reused && point.is_only_restore {
-        revisions.bump = highest.saturating_add(RECOVERY_BUMP);
+        revisions.bump = highest.saturating_add(RESTORE_BUMP);
     } else if is_reused {
         warnings.push(format!(
             "clients may have seen revisions up to {highest}; restart them, or give all members --bump-revision {}",
-            highest.saturating_add(RECOVERY_BUMP)
+            highest.saturating_add(RESTORE_BUMP)
         ));
     }
     Ok((Archived { view, selected, warnings }, revisions, term))

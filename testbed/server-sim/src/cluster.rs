@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use detcd_core::backup::RECOVERY_BUMP;
+use detcd_core::backup::RESTORE_BUMP;
 use detcd_history::operator::Seen;
 use detcd_sim::check::{ServerExcuse, ViolationKind};
 use detcd_sim::disk::Disk;
@@ -112,7 +112,7 @@ impl Cluster {
     pub async fn restore(&self, machine: MachineId, unit: &Unit, backup: &[u8], bump: u64) -> Exit {
         self.world.lock().machines[machine].volume.provision("backup.db", backup);
         let mut arguments = vec!["restore".into(), "/backup.db".into()];
-        arguments.extend((bump.cast_signed() != RECOVERY_BUMP).then(|| format!("--bump-revision={bump}")));
+        arguments.extend((bump.cast_signed() != RESTORE_BUMP).then(|| format!("--bump-revision={bump}")));
         run_process(&self.world, machine, [arguments, unit.identity(&self.world, machine)].concat()).await
     }
 

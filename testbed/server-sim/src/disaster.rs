@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use detcd_core::StoreView;
 use detcd_core::api::{Request, Response, Status};
-use detcd_core::backup::RECOVERY_BUMP;
+use detcd_core::backup::{FORCE_BUMP, RESTORE_BUMP};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::Revision;
 use detcd_sim::check::ViolationKind;
@@ -95,10 +95,10 @@ async fn force_new_cluster(
     let first_view = async || world.lock().machines[survivor].first_view.clone().ok_or("it has no state".to_string());
     let view = ending::retry(world, world.now(), first_view).await.map_err(|why| format!("{survivor}: {why}"))?;
     let members = vec![survivor];
-    if view.compacted() >= served + RECOVERY_BUMP {
-        let revision = view.compacted() - RECOVERY_BUMP;
+    if view.compacted() >= served + FORCE_BUMP {
+        let revision = view.compacted() - FORCE_BUMP;
         let is_known = revision == served || before.is_some();
-        return Ok(Recovered { members, revision, bump: RECOVERY_BUMP, state: before, is_known });
+        return Ok(Recovered { members, revision, bump: FORCE_BUMP, state: before, is_known });
     }
     if before.as_ref().is_some_and(|before| before.conf_state().voters.len() > 2) {
         return Err(format!("{survivor} reuses revisions, although the others could write without it"));
@@ -224,7 +224,7 @@ async fn restore(cluster: &Rc<Cluster>, file: &[u8]) -> Result<Recovered, String
     let world = &cluster.world;
     let state = restored_view(file)?;
     let draw = nth(world.settings.draw, 18);
-    let bumps = [0, 0, RECOVERY_BUMP.cast_unsigned(), 1_000_000 + below(nth(draw, 0), 1 << 40)];
+    let bumps = [0, 0, RESTORE_BUMP.cast_unsigned(), 1_000_000 + below(nth(draw, 0), 1 << 40)];
     let bump = bumps[below(draw, 4) as usize];
     let members: Vec<MachineId> = MachineId::first(world.plan.founders).collect();
     let unit = Unit::new(OWNER, RESTORED, &members);

@@ -158,7 +158,7 @@ impl Member {
 
     /// Returns whether a running member has committed an entry that this log lacks. A member with another history does
     /// not count, or it could keep the others from electing the leader that stops it.
-    pub(crate) fn hears_holder(&self) -> bool {
+    fn hears_holder(&self) -> bool {
         let lately = self.ctx.config.election_timeout * HOLDER_ELECTION_TIMEOUTS;
         self.histories.peers.iter().any(|(peer, known)| {
             known.is_comparable
@@ -169,10 +169,24 @@ impl Member {
         })
     }
 
-    /// Shows the voters this member's commit point before their first election. Later, its quorum queries do.
+    /// Returns whether this member hears neither a leader nor a peer that knows more.
+    pub(crate) fn may_be_last_survivor(&self) -> bool {
+        (self.soft_state.leader == NodeId(0) || self.is_leaderless_learner()) && !self.hears_holder()
+    }
+
+    /// A learner never campaigns, so it keeps a leader that has gone silent.
+    fn is_leaderless_learner(&self) -> bool {
+        let config = &self.ctx.config;
+        self.log.consensus.applied().conf_state.learners.contains(&config.node_id)
+            && self.peers.version_of(self.soft_state.leader, self.ctx.now, config.election_timeout).is_none()
+    }
+
+    /// Shows the voters this member's commit point before they elect a leader. A voter's quorum queries do that, except
+    /// just after its start.
     fn announce_history(&self, out: &mut Outputs) {
         let is_starting = self.log.ticks <= u64::from(HOLDER_ELECTION_TIMEOUTS) * self.log.consensus.election_ticks();
-        if is_starting && self.soft_state.leader == NodeId(0) && self.ctx.speaker.founding != 0 {
+        let is_due = is_starting && self.soft_state.leader == NodeId(0) || self.is_leaderless_learner();
+        if is_due && self.ctx.speaker.founding != 0 {
             for voter in self.voters().iter().filter(|voter| **voter != self.ctx.config.node_id) {
                 self.ctx.send_peer(*voter, Body::Hello(pb::Hello::default()), out);
             }

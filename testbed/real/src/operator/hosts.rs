@@ -292,7 +292,9 @@ impl Hosts for Processes {
     async fn restore(&self, host: MachineId, flags: &HostFlags) -> Result<(), String> {
         let program = if self.is_detcd { &self.program } else { Path::new("etcdutl") };
         let command = if self.is_detcd { "restore" } else { "snapshot restore" };
-        self.run_on_backup(program, command, self.identity(host, flags)).await
+        let mut flags = self.identity(host, flags);
+        flags.extend(self.is_detcd.then(|| "--bump-revision=0".into()));
+        self.run_on_backup(program, command, flags).await
     }
 
     fn has_quota(&self) -> bool {

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use detcd_core::backup::RECOVERY_BUMP;
+use detcd_core::backup::RESTORE_BUMP;
 use detcd_history::operator::Origin;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
@@ -50,7 +50,7 @@ impl Operator {
         self.tend(origin, if self.chance(500) { RESTORED } else { ORIGINAL }, &members);
         lost.units.retain(|machine, _| !members.contains(machine));
         let restored = &members[..if is_on_all { members.len() } else { 1 }];
-        let bump = if self.chance(500) { RECOVERY_BUMP.cast_unsigned() } else { 0 };
+        let bump = if self.chance(500) { RESTORE_BUMP.cast_unsigned() } else { 0 };
         let mistaken = older.is_some().then_some(members[0]);
         for machine in members.iter().copied() {
             self.wipe(machine);

@@ -206,7 +206,7 @@ fn a_survivor_that_lacks_archived_writes_is_forced_only_without_its_archive() {
     aged.cluster.set_arguments(2, arguments.clone());
     aged.cluster.launch(2).expect("it starts");
     assert!(!aged.cluster.wait_exit(2, std::time::Duration::from_secs(60)).expect("it refuses").success());
-    let advice = format!("`detcd restore {} --data-dir NEW`, or start without --archive-url", text(&aged.current));
+    let advice = format!("`detcd restore {} --data-dir NEW` and the member's --name", text(&aged.current));
     assert!(aged.cluster.members()[2].log().contains(&advice));
     assert!(aged.restore(&[]).0.iter().any(|kv| kv.contains(&format!("{:?}", b"unseen"))));
 
@@ -218,6 +218,48 @@ fn a_survivor_that_lacks_archived_writes_is_forced_only_without_its_archive() {
     aged.cluster.set_arguments(2, arguments);
     aged.cluster.restart(2).expect("it is forced");
     assert!(aged.cluster.members()[2].log().contains("cannot tell whether the archive has writes"));
+}
+
+#[test]
+fn a_sole_member_whose_disk_is_older_than_its_archive_is_bumped_by_the_force_that_accepts_the_loss() {
+    let (mut cluster, _) = archiving(&[]);
+    let dir = cluster.members()[0].data_dir();
+    let image = cluster.folder().join("image");
+    archive_now(&cluster);
+    cluster.terminate(0).expect("it stops");
+    run(Path::new("cp"), &["-a", text(&dir), text(&image)]);
+    cluster.start_all().expect("it restarts");
+    let seen = put(&cluster, "k", "lost");
+    archive_now(&cluster);
+    cluster.kill(0);
+    std::fs::remove_dir_all(&dir).and_then(|()| std::fs::rename(&image, &dir)).expect("it is rolled back");
+
+    let arguments = cluster.members()[0].arguments().to_vec();
+    let force = ["--force-new-cluster".to_string()];
+    cluster.set_arguments(0, [&arguments[..], &force].concat());
+    cluster.launch(0).expect("it starts");
+    assert!(!cluster.wait_exit(0, std::time::Duration::from_secs(60)).expect("it refuses").success());
+    cluster.set_arguments(0, [&arguments[..arguments.len() - 2], &force].concat());
+    cluster.restart(0).expect("it is forced");
+    assert!(keys(&cluster).1 > seen);
+}
+
+#[test]
+fn a_member_that_was_restored_with_another_token_founds_no_cluster_beside_its_archive() {
+    let (mut cluster, archive) = archiving(&[]);
+    put(&cluster, "k", "v");
+    archive_now(&cluster);
+    cluster.terminate(0).expect("it stops");
+    let dir = cluster.members()[0].data_dir();
+    let old = cluster.folder().join("old");
+    std::fs::rename(&dir, &old).and_then(|()| std::fs::remove_dir_all(&archive)).expect("both are there");
+    assert!(restore(&cluster, 0, &old, &["--initial-cluster-token=restored"]).0);
+    cluster.start_all().expect("it opens");
+    archive_now(&cluster);
+    cluster.terminate(0).expect("it stops");
+    std::fs::remove_dir_all(&dir).expect("it is there");
+    cluster.launch(0).expect("it starts");
+    wait_until("the wait", || cluster.members()[0].log().contains(r#""rule":"recorded""#));
 }
 
 #[test]

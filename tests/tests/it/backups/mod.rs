@@ -151,7 +151,7 @@ fn three_members_of_detcd_serve_a_backup_of_etcd_and_what_a_stopped_one_leaves()
     run(&ctl, &["--endpoints", &cluster.endpoints()[0], "snapshot", "save", backup.to_str().expect("a name")]);
     cluster.terminate(0).expect("it stops");
     let store = cluster.members()[0].data_dir().join("member/snap/db");
-    for (file, more) in [(&backup, &[UNBUMPED][..]), (&store, &[UNBUMPED, "--skip-hash-check"][..])] {
+    for (file, more) in [(&backup, &[UNBUMPED][..]), (&store, &[UNBUMPED, "--skip-hash-check", "--revision=404"][..])] {
         let mut restored = Cluster::prepare(&ClusterOptions::three(launch::detcd())).expect("folders and ports");
         for place in 0..3 {
             let (is_done, said) = restore(&restored, place, file, more);

@@ -32,7 +32,7 @@ async fn check_disputed(operator: &Operator, members: &[MachineId]) -> DrillResu
 ///
 /// Follows the advice of `Impasse::Disputed`.
 pub(super) async fn returning_holder(drill: &Drill) -> DrillResult {
-    for keeps_holder in [true, false] {
+    for (keeps_holder, removes_holder) in [(true, false), (false, true), (false, false)] {
         let operator = Operator::new(drill);
         let all @ [first, second, holder] = operator.found_three().await?;
         let founders = [first, second];
@@ -63,11 +63,20 @@ pub(super) async fn returning_holder(drill: &Drill) -> DrillResult {
             operator.join(holder, first).await?;
             operator.join(holder, second).await?;
         } else {
-            operator.spawn(holder, &operator.founding());
-            operator.remove(second, holder).await?;
+            if removes_holder {
+                operator.spawn(holder, &operator.founding());
+                operator.remove(second, holder).await?;
+            } else {
+                operator.wipe(holder);
+                operator.spawn(holder, &operator.founding());
+            }
             sleep(6 * SECOND).await;
-            operator.check_serving(&founders, "new").await?;
-            operator.join(first, holder).await?;
+            operator.check_value(first, KEY, "new").await?;
+            let compacted = operator.view(first).compacted();
+            ensure!(compacted > 2, "the holder's clients are not made to list again: it is compacted at {compacted}");
+            if removes_holder {
+                operator.join(first, holder).await?;
+            }
         }
         operator.check_serving(&all, if keeps_holder { "old" } else { "new" }).await?;
     }

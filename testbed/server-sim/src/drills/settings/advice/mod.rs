@@ -42,6 +42,7 @@ pub(in crate::drills) const DRILLS: &[(&str, Body)] = drills![
     recoveries::connected_watcher,
     recoveries::lagging_backup,
     recoveries::directory_of_a_minority,
+    recoveries::surviving_learner,
     quorums::lost_quorum,
     quorums::live_copies,
     versions::old_cluster,

@@ -1,11 +1,12 @@
 //! Backups, restores and forced clusters hide no missing write.
 
-use etcd_client::WatchOptions;
+use etcd_client::{MemberAddOptions, WatchOptions};
 
 use super::operator::{FORCE, KEY, Operator, own_machine};
 use crate::check::restored_view;
 use crate::drills::settings::cluster::check_equal;
 use crate::drills::{Drill, DrillError, DrillResult, or_retry};
+use crate::flags::peer_url;
 use crate::host::world::{SECOND, sleep};
 use crate::settings::ORIGINAL;
 
@@ -77,4 +78,31 @@ pub(super) async fn directory_of_a_minority(drill: &Drill) -> DrillResult {
     restore(format!("restore {both} --data-dir=/data/{ORIGINAL}"), None).await?;
     operator.start(own_machine(), "--name=default").await?;
     operator.check_value(own_machine(), KEY, "new").await
+}
+
+/// A learner has committed a write that a rolled-back voter and a lagging one lack. Later, it is the last survivor.
+pub(super) async fn surviving_learner(drill: &Drill) -> DrillResult {
+    let operator = Operator::new(drill);
+    let [leader, rolled_back, lagging] = operator.found_three().await?;
+    let learner = own_machine();
+    let as_learner = Some(MemberAddOptions::new().with_is_learner());
+    sleep(6 * SECOND).await;
+    operator.client(leader).await?.member_add([peer_url(&operator.world, learner)], as_learner).await?;
+    let listing = operator.listing(&[leader, rolled_back, lagging, learner]);
+    operator.spawn(learner, &format!("{listing} --initial-cluster-state=existing"));
+    sleep(3 * SECOND).await;
+    operator.kill(lagging);
+    let older = operator.image(rolled_back);
+    operator.put(leader, "new").await?;
+    let acknowledged = operator.view(leader).revision();
+    sleep(SECOND).await;
+    [leader, rolled_back].iter().for_each(|machine| operator.kill(*machine));
+    let backup = restored_view(&operator.back_up(learner).await?).map_err(DrillError::Wrong)?;
+    check_equal("the revision of a learner's backup", backup.revision(), acknowledged)?;
+
+    operator.mount(rolled_back, older);
+    [rolled_back, lagging].iter().for_each(|machine| operator.spawn(*machine, &operator.founding()));
+    sleep(8 * SECOND).await;
+    operator.start(leader, &operator.founding()).await?;
+    operator.check_value(leader, KEY, "new").await
 }
