@@ -60,6 +60,8 @@ struct PeerHistory {
     last: HistoryPoint,
     /// Whether that frame is known to be of this member's incarnation.
     is_comparable: bool,
+    /// Whether that frame only announces the point, which a working leader's does not.
+    is_announcing: bool,
     /// The highest index at which it had this member's digest.
     agreed: LogIndex,
     /// Whether a digest could be compared since the last count.
@@ -131,6 +133,7 @@ impl Member {
         }
         known.last = point;
         known.is_comparable = is_comparable;
+        known.is_announcing = matches!(body, Body::Hello(hello) if *hello == pb::Hello::default());
         known.was_compared |= digest.is_some();
         if digest == Some(point.digest) {
             known.agreed = known.agreed.max(LogIndex(point.applied));
@@ -171,21 +174,31 @@ impl Member {
 
     /// Returns whether this member hears neither a leader nor a peer that knows more.
     pub(crate) fn may_be_last_survivor(&self) -> bool {
-        (self.soft_state.leader == NodeId(0) || self.is_leaderless_learner()) && !self.hears_holder()
+        (self.soft_state.leader == NodeId(0) || self.doubts_leader()) && !self.hears_holder()
     }
 
-    /// A learner never campaigns, so it keeps a leader that has gone silent.
-    fn is_leaderless_learner(&self) -> bool {
+    /// Returns whether this member follows a leader that is silent, or that has restarted with an earlier commit point.
+    /// A voter does so until its own timeout ends, and a learner, which never campaigns, until another leader appears.
+    fn doubts_leader(&self) -> bool {
         let config = &self.ctx.config;
-        self.log.consensus.applied().conf_state.learners.contains(&config.node_id)
-            && self.peers.version_of(self.soft_state.leader, self.ctx.now, config.election_timeout).is_none()
+        match self.soft_state.leader {
+            NodeId(0) => self.log.consensus.applied().conf_state.learners.contains(&config.node_id),
+            leader if leader == config.node_id => false,
+            leader => {
+                let is_behind = |known: &PeerHistory| {
+                    known.is_announcing && LogIndex(known.last.commit) < self.log.consensus.commit()
+                };
+                self.peers.version_of(leader, self.ctx.now, config.election_timeout).is_none()
+                    || self.histories.peers.get(&leader).is_some_and(is_behind)
+            }
+        }
     }
 
-    /// Shows the voters this member's commit point before they elect a leader. A voter's quorum queries do that, except
-    /// just after its start.
+    /// Shows the voters this member's commit point before they elect a leader. A voter's quorum queries do that only
+    /// once it has campaigned.
     fn announce_history(&self, out: &mut Outputs) {
         let is_starting = self.log.ticks <= u64::from(HOLDER_ELECTION_TIMEOUTS) * self.log.consensus.election_ticks();
-        let is_due = is_starting && self.soft_state.leader == NodeId(0) || self.is_leaderless_learner();
+        let is_due = is_starting && self.soft_state.leader == NodeId(0) || self.doubts_leader();
         if is_due && self.ctx.speaker.founding != 0 {
             for voter in self.voters().iter().filter(|voter| **voter != self.ctx.config.node_id) {
                 self.ctx.send_peer(*voter, Body::Hello(pb::Hello::default()), out);
