@@ -124,8 +124,8 @@ impl Evidence<'_> {
         self.entry_to_replace().map_or(&[], |(_, own)| &own.peer_urls)
     }
 
-    /// Returns whether a listed peer has the same flags for founding, or is in a cluster that lists this member. Without
-    /// such a peer, the flags may only anticipate the members that a cluster of one is about to add.
+    /// Returns whether a listed peer has the same flags for founding, or is in a cluster that lists this member.
+    /// Otherwise, the flags may only anticipate the members that a cluster of one is about to add.
     fn shows_listed_cluster(&self) -> bool {
         let is_own = |cluster| cluster == self.flags.cluster && !self.flags.joins;
         self.answers.iter().any(|answer| match answer {
