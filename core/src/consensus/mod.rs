@@ -279,6 +279,11 @@ impl Consensus {
         self.raw.raft.election_timeout() as u64
     }
 
+    /// Returns how many ticks ago a follower has last heard its leader.
+    pub(crate) fn ticks_without_leader(&self) -> u64 {
+        self.raw.raft.election_elapsed as u64
+    }
+
     /// Returns the applied index, with its term and configuration.
     pub(crate) fn applied(&self) -> &SnapshotMeta {
         self.raw.store().snapshot_meta()

@@ -39,6 +39,9 @@ use crate::voters::{BINDINGS_SINCE, quorum};
 
 /// A member without a leader sends each voter a frame within this many election timeouts.
 const HOLDER_ELECTION_TIMEOUTS: u32 = 2;
+/// A follower announces its commit point once it has missed this many heartbeats. Its own election timeout would be too
+/// late if the candidates have a shorter one, which is at least five heartbeats.
+const ANNOUNCE_AFTER_TICKS: u64 = 4;
 
 /// What the peers' frames have shown of their histories.
 #[derive(Default)]
@@ -60,8 +63,6 @@ struct PeerHistory {
     last: HistoryPoint,
     /// Whether that frame is known to be of this member's incarnation.
     is_comparable: bool,
-    /// Whether that frame only announces the point, which a working leader's does not.
-    is_announcing: bool,
     /// The highest index at which it had this member's digest.
     agreed: LogIndex,
     /// Whether a digest could be compared since the last count.
@@ -133,7 +134,6 @@ impl Member {
         }
         known.last = point;
         known.is_comparable = is_comparable;
-        known.is_announcing = matches!(body, Body::Hello(hello) if *hello == pb::Hello::default());
         known.was_compared |= digest.is_some();
         if digest == Some(point.digest) {
             known.agreed = known.agreed.max(LogIndex(point.applied));
@@ -174,23 +174,19 @@ impl Member {
 
     /// Returns whether this member hears neither a leader nor a peer that knows more.
     pub(crate) fn may_be_last_survivor(&self) -> bool {
-        (self.soft_state.leader == NodeId(0) || self.doubts_leader()) && !self.hears_holder()
+        let has_leader = self.soft_state.leader != NodeId(0);
+        (!has_leader || self.misses_leader(self.log.consensus.election_ticks())) && !self.hears_holder()
     }
 
-    /// Returns whether this member follows a leader that is silent, or that has restarted with an earlier commit point.
-    /// A voter does so until its own timeout ends, and a learner, which never campaigns, until another leader appears.
-    fn doubts_leader(&self) -> bool {
-        let config = &self.ctx.config;
+    /// Returns whether this member follows a leader that has sent no heartbeat for `ticks`. Other frames do not count,
+    /// since the leader may have restarted. A learner never campaigns, so it waits until another leader appears.
+    fn misses_leader(&self, ticks: u64) -> bool {
+        let own = self.ctx.config.node_id;
         match self.soft_state.leader {
-            NodeId(0) => self.log.consensus.applied().conf_state.learners.contains(&config.node_id),
-            leader if leader == config.node_id => false,
-            leader => {
-                let is_behind = |known: &PeerHistory| {
-                    known.is_announcing && LogIndex(known.last.commit) < self.log.consensus.commit()
-                };
-                self.peers.version_of(leader, self.ctx.now, config.election_timeout).is_none()
-                    || self.histories.peers.get(&leader).is_some_and(is_behind)
-            }
+            NodeId(0) => self.log.consensus.applied().conf_state.learners.contains(&own),
+            leader if leader == own => false,
+            // Raft's clock stops during a repair.
+            leader => self.log.consensus.ticks_without_leader() >= ticks || self.silent_ticks(leader) >= Some(ticks),
         }
     }
 
@@ -198,7 +194,7 @@ impl Member {
     /// once it has campaigned.
     fn announce_history(&self, out: &mut Outputs) {
         let is_starting = self.log.ticks <= u64::from(HOLDER_ELECTION_TIMEOUTS) * self.log.consensus.election_ticks();
-        let is_due = is_starting && self.soft_state.leader == NodeId(0) || self.doubts_leader();
+        let is_due = is_starting && self.soft_state.leader == NodeId(0) || self.misses_leader(ANNOUNCE_AFTER_TICKS);
         if is_due && self.ctx.speaker.founding != 0 {
             for voter in self.voters().iter().filter(|voter| **voter != self.ctx.config.node_id) {
                 self.ctx.send_peer(*voter, Body::Hello(pb::Hello::default()), out);

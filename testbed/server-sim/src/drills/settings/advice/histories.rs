@@ -181,6 +181,25 @@ pub(super) async fn running_holder(drill: &Drill) -> DrillResult {
     operator.check_value(lagging, KEY, "new").await
 }
 
+/// The leader and a follower are rolled back, and restart at once. The third member still follows that leader, ignores
+/// both new processes as clones, and is the last to campaign.
+pub(super) async fn following_holder(drill: &Drill) -> DrillResult {
+    let operator = Operator::new(drill);
+    let [leader, follower, holder] = operator.found_three().await?;
+    operator.start(holder, &format!("{} --election-timeout=3000", operator.founding())).await?;
+    let images = [leader, follower].map(|machine| (machine, operator.image(machine)));
+    operator.put(leader, "new").await?;
+    sleep(SECOND).await;
+    operator.check_value(holder, KEY, "new").await?;
+    let flags = format!("{} --election-timeout={}", operator.founding(), 500 * drill.pick(1, 2));
+    for (machine, image) in images {
+        operator.mount(machine, image);
+        operator.spawn(machine, &flags);
+    }
+    operator.ready(follower).await?;
+    operator.check_value(follower, KEY, "new").await
+}
+
 /// Two members return from disk snapshots, and take a write. The third has compacted a longer history, which may have
 /// used the same terms, and boots while their leader is down.
 pub(super) async fn newer_disk(drill: &Drill) -> DrillResult {

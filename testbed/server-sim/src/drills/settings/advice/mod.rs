@@ -37,6 +37,7 @@ pub(in crate::drills) const DRILLS: &[(&str, Body)] = drills![
     histories::diverged_member,
     histories::no_agreement,
     histories::running_holder,
+    histories::following_holder,
     histories::newer_disk,
     histories::copied_cluster,
     recoveries::connected_watcher,
