@@ -2,15 +2,50 @@
 //! `detcd reconcile`. A user that is already as declared needs none, so its tokens stay valid.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::contract::Request;
 use crate::proto::authpb::{Permission, permission};
 use crate::proto::etcdserverpb as pb;
+use crate::time::Instant;
+use crate::types::Term;
 
 /// The user and the role without which authentication cannot be enabled.
 pub const ROOT: &str = "root";
+
+/// The role that marks the users of `--auth-users-file`. It has no permissions, and no declared name has a slash.
+pub const DECLARED: &str = "detcd/declared";
+
+/// How long a changed file may take to reach all members. A kubelet updates a mounted Secret within about a minute.
+const FILE_DELAY_MAX: Duration = Duration::from_secs(120);
+
+/// Whether a member's files of declared users may be older than those that an earlier leader has applied.
+#[derive(Debug, Default)]
+pub struct Freshness {
+    /// The auth revision at the last poll, and the term if the member was the leader.
+    last_poll: Option<(u64, Option<Term>)>,
+    doubted_until: Option<Instant>,
+}
+
+impl Freshness {
+    /// Notes a poll. `leads_in` is the term, if the member is the leader.
+    pub fn poll(&mut self, auth_revision: u64, leads_in: Option<Term>, have_files_changed: bool, now: Instant) {
+        let last = self.last_poll.replace((auth_revision, leads_in));
+        let is_foreign = |(revision, led_in)| revision != auth_revision && (leads_in.is_none() || led_in != leads_in);
+        if have_files_changed {
+            self.doubted_until = None;
+        } else if last.is_some_and(is_foreign) {
+            self.doubted_until = Some(now + FILE_DELAY_MAX);
+        }
+    }
+
+    /// Returns whether applying the files could revert a newer version of them.
+    pub fn is_doubtful(&self, now: Instant) -> bool {
+        self.doubted_until.is_some_and(|until| now < until)
+    }
+}
 
 /// A user with a role of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,6 +151,25 @@ pub fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
 mod tests {
     use super::permission::Type::{Read, Readwrite, Write};
     use super::*;
+
+    #[test]
+    fn files_are_doubted_from_another_leaders_change_until_they_change_or_have_had_the_time() {
+        let (follows, leads, leads_again) = (None, Some(Term(2)), Some(Term(4)));
+        for (polls, expected) in [
+            (&[(5, follows, false), (6, follows, false), (6, leads, false)][..], true),
+            (&[(5, follows, false), (6, leads, false)], true),
+            (&[(5, leads, false), (6, leads_again, false)], true),
+            (&[(5, follows, false), (6, follows, false), (6, leads, true)], false),
+            (&[(5, follows, false), (5, leads, false), (6, leads, false)], false),
+        ] {
+            let (mut freshness, now) = (Freshness::default(), Instant::default());
+            for (revision, leads_in, have_files_changed) in polls {
+                freshness.poll(*revision, *leads_in, *have_files_changed, now);
+            }
+            assert_eq!(freshness.is_doubtful(now), expected, "{polls:?}");
+            assert!(!freshness.is_doubtful(now + FILE_DELAY_MAX));
+        }
+    }
 
     #[test]
     fn only_what_differs_is_changed() {

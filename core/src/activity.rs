@@ -7,7 +7,7 @@ use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::response_op::Response as OpResponse;
 use crate::state_machine::{Command, Unreadable};
-use crate::types::{CallId, LogIndex, NodeId};
+use crate::types::{CallId, LogIndex, NodeId, Revision};
 
 /// The work that a node has done since [`crate::Outputs::clear`].
 #[derive(Clone, Debug, Default)]
@@ -88,6 +88,11 @@ pub enum Event {
     ValueDamaged(Box<Unreadable>),
     /// All damaged values have been repaired or compacted.
     ValuesRepaired,
+    /// The member's files no longer have any value that a compaction had removed.
+    Erased {
+        /// The revision of that compaction.
+        compacted: Revision,
+    },
     /// This member may have been wiped, and does not vote until it has caught up with a leader.
     Abstaining,
     /// The leader started to send a snapshot.

@@ -80,6 +80,9 @@ pub(crate) const TERM_STARTS_SINCE: u64 = 8;
 /// The first cluster version in which the end of a dispute bumps the revision.
 pub(crate) const DISPUTES_SINCE: u64 = 8;
 
+/// The first cluster version in which a forced takeover also bumps the auth revision.
+pub(crate) const AUTH_BUMP_SINCE: u64 = 8;
+
 /// The first cluster version that has a cluster incarnation ID.
 pub(crate) const INCARNATION_ID_SINCE: u64 = 2;
 
@@ -213,6 +216,10 @@ pub struct NodeConfig {
     /// How long a sole member keeps a value file that it no longer needs, because its directory may be being copied.
     #[serde(default = "value_file_grace_ms")]
     pub value_file_grace_ms: u64,
+    /// A member begins to erase compacted values from its files between half of this time and all of it after their
+    /// compaction. After a start or a snapshot, it waits a hundredth as long.
+    #[serde(default = "erasure_delay_ms")]
+    pub erasure_delay_ms: u64,
     /// The rate at which the scrub reads value files.
     #[serde(default = "value_scrub_bytes_per_s")]
     pub value_scrub_bytes_per_s: u64,
@@ -337,6 +344,11 @@ fn value_file_grace_ms() -> u64 {
     600_000
 }
 
+/// Returns the default of [`NodeConfig::erasure_delay_ms`]. It leaves four hours of a day for the work.
+fn erasure_delay_ms() -> u64 {
+    20 * 3_600_000
+}
+
 /// Returns the default of [`NodeConfig::value_scrub_bytes_per_s`]. A pass over 30 GB takes eight hours.
 fn value_scrub_bytes_per_s() -> u64 {
     1 << 20
@@ -412,6 +424,7 @@ impl NodeConfig {
             value_file_value_bytes_min: value_file_value_bytes_min(),
             value_file_bytes: value_file_bytes(),
             value_file_grace_ms: value_file_grace_ms(),
+            erasure_delay_ms: erasure_delay_ms(),
             value_scrub_bytes_per_s: value_scrub_bytes_per_s(),
             value_disk: None,
             background_threads: 0,

@@ -20,6 +20,9 @@ pub(crate) const ENVELOPE_BYTES: usize = ID_BYTES + SALT_BYTES + KEY_BYTES + TAG
 /// The first cluster version whose releases can all read encrypted files.
 pub(crate) const READABLE_SINCE: u64 = 5;
 
+/// The purpose of the data key that seals former master keys.
+const FORMER_KEYS: &[u8] = b"former keys";
+
 const ID_BYTES: usize = 8;
 const SALT_BYTES: usize = 16;
 
@@ -38,13 +41,15 @@ impl fmt::Display for KeyId {
 pub struct MasterKey {
     id: KeyId,
     secret: Arc<Prk>,
+    /// The bytes that it was created from, for [`Encryption::seal_previous`].
+    source: Arc<[u8; KEY_BYTES]>,
 }
 
 impl MasterKey {
     /// Creates a master key from uniformly random bytes.
     pub fn new(bytes: &[u8; KEY_BYTES]) -> MasterKey {
         let secret = Arc::new(Salt::new(HKDF_SHA256, b"detcd encryption at rest 1").extract(bytes));
-        MasterKey { id: KeyId(u64::from_be_bytes(expand(&secret, &[b"id"]))), secret }
+        MasterKey { id: KeyId(u64::from_be_bytes(expand(&secret, &[b"id"]))), secret, source: Arc::new(*bytes) }
     }
 
     /// Returns the key's public identifier.
@@ -117,6 +122,22 @@ impl Keyring {
         all().find(|key| key.id == id).ok_or_else(missing)
     }
 
+    /// Adds the keys in the result of [`Encryption::seal_previous`], if one of these keys opens it.
+    #[must_use]
+    pub fn with_sealed(mut self, sealed: &[u8]) -> Keyring {
+        let opened = sealed.split_at_checked(ENVELOPE_BYTES).and_then(|(envelope, message)| {
+            let mut message = message.to_vec();
+            let length = self.unwrap(envelope, FORMER_KEYS).ok()?.open(Position::default(), 0, &mut message).ok()?;
+            Some(message[..length].as_chunks().0.iter().map(MasterKey::new).collect::<Vec<_>>())
+        });
+        for key in opened.unwrap_or_default() {
+            if self.get(key.id).is_err() {
+                self.previous.push(key);
+            }
+        }
+        self
+    }
+
     /// Returns the key with which a member starts to write at this cluster version. It stays with plaintext while it
     /// could be rolled back to a release without encryption, unless it `is_exempt` or rejects plaintext.
     pub(crate) fn key_at(&self, version: u64, is_exempt: bool) -> Option<MasterKey> {
@@ -172,6 +193,17 @@ pub struct Encryption {
     pub keyring: Keyring,
     /// The source of the data keys.
     pub entropy: Entropy,
+}
+
+impl Encryption {
+    /// Encrypts the previous keys with the active key, if there is one.
+    pub fn seal_previous(mut self) -> Option<Vec<u8>> {
+        let mut key = self.entropy.generate(&self.keyring.active?, FORMER_KEYS);
+        let secret: Vec<u8> = self.keyring.previous.iter().flat_map(|key| *key.source).collect();
+        let mut sealed = key.envelope.clone();
+        key.seal(Position::default(), &[], &secret, &mut sealed);
+        Some(sealed)
+    }
 }
 
 /// Where a message lies in its file. This is its nonce, so a message cannot be moved.

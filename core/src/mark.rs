@@ -209,8 +209,14 @@ marks! {
         EntriesWithoutRoom = "peer: entries were dropped without room for them",
         /// A lagging member would have denied a request, but allowed it after catching up with the leader.
         RefusalWithdrawn = "auth: a member that lagged let a caller in after it had asked its leader",
-        /// A lagging member authorized a watcher, and closed its stream after catching up.
+        /// A lagging member accepted a watcher's expired token, and closed its stream after catching up.
         WatcherWithdrawn = "auth: a member that lagged took a watcher back",
+        /// A watcher was canceled, because its user had lost the permission.
+        WatcherRevoked = "auth: a watcher lost its permission",
+        /// A watch stream was closed, because authentication had been enabled or its user's password had changed.
+        WatcherLoggedOut = "auth: a watcher lost its login",
+        /// There were more watchers to check after an auth change than fit into a slice of work.
+        ReauthorizedInSlices = "auth: watchers were checked in slices",
         /// The leader proposed to expire idle simple tokens.
         TokensIdle = "auth: tokens were not used for too long",
         /// A watch stream ran out of credit because its client read too slowly.
@@ -237,6 +243,14 @@ marks! {
         Stranded = "failover: a member was stranded",
         /// A leader started a transfer to a voter with a higher priority.
         PriorityTransfer = "failover: a transfer to a higher priority",
+        /// Values were compressed again, because their base had been compacted.
+        Rebased = "erasure: values got other bases",
+        /// An erasure began the checkpoint stage, which replaces the WAL.
+        ErasureRewrites = "erasure: the WAL was retired",
+        /// A member's files no longer have any value that was compacted when the erasure began.
+        Erased = "erasure: complete",
+        /// A `Defragment` call failed, because its erasure lacked a leader, disk space or a damaged value.
+        ErasureBlocked = "erasure: blocked",
         /// Values moved from memory into a new value file.
         ValueFileWritten = "values: a file was written",
         /// A member wrote a value file while it loaded a checkpoint or a snapshot, or replayed its WAL.

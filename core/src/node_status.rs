@@ -5,7 +5,7 @@ use std::fmt;
 use crate::digest::Digest;
 use crate::encryption::EncryptionStatus;
 use crate::time::Instant;
-use crate::types::{LogIndex, NodeId, Term};
+use crate::types::{LogIndex, NodeId, Revision, Term};
 
 /// The lifecycle phase of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,6 +167,8 @@ pub struct NodeStatus {
     /// Whether the member cannot reach the leader or apply entries, although a quorum works. It then refuses
     /// linearizable reads and writes.
     pub is_stranded: bool,
+    /// No file of the node has a value that was compacted at this revision. It is 0 after a start or a snapshot.
+    pub erased: Revision,
 }
 
 impl NodeStatus {
@@ -192,6 +194,7 @@ impl NodeStatus {
             standing: Standing::default(),
             diverged_peer: None,
             is_stranded: false,
+            erased: 0,
         }
     }
 }

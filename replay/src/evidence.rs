@@ -9,7 +9,7 @@ use crate::subjects::Subject;
 use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 67] = [
+const INVARIANTS: [(&str, &str); 68] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("admission", "A member serves no client whose certificate or token is expired, revoked or untrusted."),
     ("alarm-exit", "Every alarm ends by the documented recipe, or by itself once its cause is gone."),
@@ -59,6 +59,7 @@ const INVARIANTS: [(&str, &str); 67] = [
     ("readiness", "A member that reports ready or healthy has been heard by a peer, unless it is the only voter."),
     ("reconfiguration", "A membership change succeeds only if it is safe, and each refusal of one has a true cause."),
     ("encryption", "A member with a key writes no plaintext, repeats no nonce, and rejects forged data."),
+    ("erasure", "After a defragmentation, no file of the member has a compacted value."),
     ("recovery", "A backup restores the same data, and --force-new-cluster keeps every committed entry on the disk."),
     ("refusals", "A request is refused only for a true cause, and an applied write is answered."),
     ("replicas-agree", "All members have the same state after applying the same entry."),

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use prost::Message;
 
@@ -342,6 +343,7 @@ fn bump_revision(store: &mut Store, revisions: Revisions) -> Result<(), RestoreE
     let (compacted, sweep_next) =
         if mark_compacted { (revision, Position::default()) } else { (before.compacted(), before.sweep_next()) };
     store.mvcc.set_scalars(revision, compacted, sweep_next);
+    Arc::make_mut(&mut store.auth).bump(bump);
     Ok(())
 }
 

@@ -63,10 +63,11 @@ pub fn restore_revision_from(
     let compresses = !config.holds_version && config.compresses_at(config.version);
     let may_keep_forms =
         (compresses || !source.history.has_compressed()) && (may_restore_to_files(config) || !view.has_value_files());
+    let auth = restored_auth(view.auth(), revisions).ok_or(INVALID)?;
     if !is_rewound && may_keep_forms {
         let mut mvcc = source.clone();
         mvcc.set_scalars(newest, compacted, sweep_next);
-        let mut state = sharing_records(&view, mvcc, config)?;
+        let mut state = sharing_records(&view, mvcc, auth, config)?;
         drop(view);
         if compresses {
             let cold_bytes = state.as_view().unexamined_bytes().saturating_sub(config.compress_hot_bytes);
@@ -75,7 +76,7 @@ pub fn restore_revision_from(
         spool_restored(config, state.store_mut())?;
         return Ok(Restored { state, warnings: Vec::new() });
     }
-    copy_records(view, revision, config, Mvcc::with_scalars(newest, compacted, sweep_next), &|_| true)
+    copy_records(view, revision, config, Mvcc::with_scalars(newest, compacted, sweep_next), auth, &|_| true)
 }
 
 /// Like [`restore_revision_from`], for a state with damaged values. The result has no history, and lacks the keys whose
@@ -97,7 +98,8 @@ pub fn rescue(
     let lost = unreadable_values(&view).filter(|value| kept.remove(&value.at)).map(|value| *value).collect();
     let (newest, compacted, sweep_next) = mvcc_scalars(revision, (revision, revision), revisions)?;
     let mvcc = Mvcc::with_scalars(newest, compacted, sweep_next);
-    Ok((copy_records(view, revision, config, mvcc, &|at| kept.contains(&at))?, lost))
+    let auth = restored_auth(view.auth(), revisions).ok_or(INVALID)?;
+    Ok((copy_records(view, revision, config, mvcc, auth, &|at| kept.contains(&at))?, lost))
 }
 
 /// Calls `visit` with the record of each key that exists at `revision`.
@@ -115,6 +117,7 @@ fn copy_records(
     revision: Revision,
     config: &NodeConfig,
     mvcc: Mvcc,
+    auth: Auth,
     is_kept: &dyn Fn(Position) -> bool,
 ) -> Result<Restored, RestoreError> {
     let mut leases: BTreeMap<LeaseId, LeaseTime> = view.leases_after(None).collect();
@@ -124,7 +127,6 @@ fn copy_records(
             leases.entry(LeaseId(record.lease())).or_insert(LeaseTime { ttl_s: REGRANTED_TTL_S, remaining_s: 0 });
         }
     });
-    let auth = without_tokens(view.auth()).ok_or(INVALID)?;
     let mut assembly = Assembly::begin(config, beginning(config), mvcc, auth);
     for (LeaseId(id), time) in &leases {
         assembly.lease(*id, time.ttl_s, time.remaining_s).ok_or(INVALID)?;
@@ -152,8 +154,12 @@ fn copy_records(
 }
 
 /// Builds the new cluster's state around `mvcc`, so that the records are not in memory twice.
-fn sharing_records(view: &StoreView, mvcc: Mvcc, config: &NodeConfig) -> Result<StateMachine, RestoreError> {
-    let auth = without_tokens(view.auth()).ok_or(INVALID)?;
+fn sharing_records(
+    view: &StoreView,
+    mvcc: Mvcc,
+    auth: Auth,
+    config: &NodeConfig,
+) -> Result<StateMachine, RestoreError> {
     let (cluster_id, applied, members) =
         (config.cluster_id, beginning(config).index, Members::founded_by(&config.members));
     let mut store = Store { cluster_id, applied, mvcc, members, auth: Arc::new(auth), ..Store::default() };
@@ -166,7 +172,7 @@ fn sharing_records(view: &StoreView, mvcc: Mvcc, config: &NodeConfig) -> Result<
 }
 
 /// Copies the users and roles. Tokens are left out, because they refer to the old log.
-fn without_tokens(source: &Auth) -> Option<Auth> {
+fn restored_auth(source: &Auth, revisions: Revisions) -> Option<Auth> {
     if !source.is_used() {
         return Some(Auth::default());
     }
@@ -178,5 +184,6 @@ fn without_tokens(source: &Auth) -> Option<Auth> {
     for user in source.users_after(None) {
         auth.set_user(User::decode(&user.encode(), revision)?);
     }
+    auth.bump(revisions.bump);
     Some(auth)
 }

@@ -170,7 +170,9 @@ pub fn restore_with_warnings(
     let file = Reader::open(read)?;
     let mut warnings = Vec::new();
     let mvcc = empty_mvcc(&file, revisions)?;
-    let (auth, leases) = (users(&file, &mut warnings)?, leases(&file)?);
+    let mut auth = users(&file, &mut warnings)?;
+    auth.bump(revisions.bump);
+    let leases = leases(&file)?;
     let assemble = |detached: &BTreeSet<Position>| -> Result<Assembly<'_>, RestoreError> {
         let mut assembly = Assembly::begin(config, beginning(config), mvcc.clone(), auth.clone());
         for lease in &leases {

@@ -187,7 +187,7 @@ impl Survivor {
         store.term_starts = TermStarts::default();
         // A standby has its source's revisions, and fetches those that it lacks.
         if may_lack_writes && store.standby().is_none() {
-            store.mvcc.bump_and_compact(FORCE_BUMP);
+            store.bump_and_compact(FORCE_BUMP);
         }
         let conf_state = ConfState { voters: vec![id], ..ConfState::default() };
         let meta = SnapshotMeta { index: store.applied, term: log.hard_state.term.next(), conf_state };

@@ -53,8 +53,8 @@ impl<'a> Assembly<'a> {
     pub(crate) fn record(&mut self, record: &Contents<'_>) -> Option<()> {
         self.progress.record(record, None)?;
         if let Some(compressor) = &mut self.compressor {
-            let mvcc = &mut self.progress.store.mvcc;
-            compressor.run(mvcc, mvcc.history.unexamined_bytes().saturating_sub(self.config.compress_hot_bytes));
+            let store = &mut self.progress.store;
+            compressor.run(store, store.mvcc.history.unexamined_bytes().saturating_sub(self.config.compress_hot_bytes));
         }
         Some(())
     }

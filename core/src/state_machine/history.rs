@@ -112,8 +112,13 @@ impl History {
 
     /// Replaces a record by another form of it.
     pub(super) fn replace(&mut self, record: &Record) {
+        assert!(!self.bases.has_dependents(record.at()), "no record depends on the one that is replaced");
+        self.change_form(record);
+    }
+
+    /// Like [`History::replace`], also for a base. Its dependents hold the former form until they are replaced, too.
+    pub(super) fn change_form(&mut self, record: &Record) {
         let at = record.at();
-        assert!(!self.bases.has_dependents(at), "no record depends on the one that is replaced");
         let former = self.set(record);
         self.discount_form(&former, at);
         self.count_form(record, at);

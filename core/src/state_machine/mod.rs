@@ -280,7 +280,7 @@ impl StateMachine {
     /// Compresses the values in the oldest `bytes` of [`StoreView::unexamined_bytes`]. The replicated state does not
     /// change, but its snapshots then need cluster version 5.
     pub fn compress(&mut self, compressor: &mut Compressor, bytes: u64) -> Compressed {
-        compressor.run(&mut self.store_mut().mvcc, bytes)
+        compressor.run(self.store_mut(), bytes)
     }
 
     /// Stores a slice that was compressed from an earlier copy of the history.

@@ -177,6 +177,12 @@ impl Mvcc {
         self.reindex(record);
     }
 
+    /// Replaces a record by a form with another base.
+    pub(super) fn rebase(&mut self, record: &Record) {
+        self.history.change_form(record);
+        self.reindex(record);
+    }
+
     /// Replaces a record by one whose value is on disk, unless it has been swept or has become a base.
     pub(crate) fn move_to_disk(&mut self, record: &Record) {
         let at = record.at();
@@ -200,7 +206,8 @@ impl Mvcc {
 
     /// Replaces a record by a copy, and also the bases that only it depends on. Returns the copy.
     pub(super) fn reallocate(&mut self, record: &Record) -> Record {
-        let own_base = record.base().filter(|base| self.history.bases.dependents(base.at()) == 1);
+        let is_stored = |base: &Record| self.history.base_at(base.at()).is_some_and(|stored| stored.is_same(base));
+        let own_base = record.base().filter(|base| self.history.bases.dependents(base.at()) == 1 && is_stored(base));
         let copy = record.deep_copy(own_base.map(|base| self.reallocate(base)));
         if let Some(retained) = self.history.bases.retained_mut(copy.at()) {
             *retained = copy.clone();

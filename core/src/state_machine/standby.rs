@@ -11,6 +11,7 @@ use prost::Message as _;
 use super::mvcc::ReadAt;
 use super::store::{Store, header};
 use super::{Asker, Put, StoreView};
+use crate::config::AUTH_BUMP_SINCE;
 use crate::contract::{Caller, Response, Status};
 use crate::digest::Digest;
 use crate::proto::etcdserverpb::{self as pb, AuthChange, StandbyChange};
@@ -108,7 +109,11 @@ impl Store {
             StandbyChange::Drain(point) if *point == here && follows && !state.differs => state.is_drained = true,
             StandbyChange::Promote(point) if *point == here && state.is_drained => {}
             StandbyChange::Force(bump) if (1..BUMPED_REVISION_MAX - here.revision).contains(bump) => {
-                self.mvcc.bump_and_compact(*bump);
+                if self.settled.version >= AUTH_BUMP_SINCE {
+                    self.bump_and_compact(*bump);
+                } else {
+                    self.mvcc.bump_and_compact(*bump);
+                }
             }
             _ => return Err(Status::StandbyOutdated),
         }

@@ -279,9 +279,15 @@ impl Store {
             && alarms.iter().any(|alarm| is_dispute(alarm.alarm, alarm.member_id));
         let may_bump = self.standby().is_none() && self.mvcc.revision() < BUMPED_REVISION_MAX;
         if ends_dispute && may_bump && self.settled.version >= DISPUTES_SINCE {
-            self.mvcc.bump_and_compact(DISPUTE_BUMP);
+            self.bump_and_compact(DISPUTE_BUMP);
         }
         alarms
+    }
+
+    /// Makes clients list again and log in again, after a recovery that may have lost writes.
+    pub(crate) fn bump_and_compact(&mut self, bump: Revision) {
+        self.mvcc.bump_and_compact(bump);
+        Arc::make_mut(&mut self.auth).bump(bump);
     }
 
     /// Revokes a lease and deletes its keys, in byte order and in one revision (contract, section 1.3;

@@ -90,6 +90,11 @@ impl ValueDirectory {
         self.last_number > 0
     }
 
+    /// Returns the number of the newest file, or 0.
+    pub(crate) fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
     /// Returns the number for a new file. No append ever goes to a file of an earlier start.
     pub(crate) fn next_number(&mut self) -> u64 {
         self.last_number += 1;

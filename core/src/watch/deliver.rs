@@ -9,6 +9,7 @@ use super::interests::Latest;
 use super::stream::{WatchId, Watcher};
 use super::window::Window;
 use super::{NO_WATCHER, SharedEvent, WatchHub, WatchMessage, WatcherKey, response};
+use crate::contract::Status;
 use crate::effect::{Effect, Outputs};
 use crate::key_range::KeyRange;
 use crate::mark::Mark;
@@ -51,6 +52,8 @@ struct Batch {
     bytes: usize,
     /// No response is started from this size on.
     bytes_max: usize,
+    /// The watcher that has ended the turn, because it may not read its events.
+    denied: Option<(WatcherKey, Status)>,
 }
 
 impl Batch {
@@ -86,11 +89,15 @@ impl WatchHub {
         while !budget.is_spent() && idle < self.ready.len() {
             let stream = self.ready.turn().expect("somebody is ready");
             let credit = usize::try_from(self.streams[&stream].credit).unwrap_or(0);
-            let mut batch = Batch { messages: Vec::new(), bytes: 0, bytes_max: self.batch_bytes.min(credit) };
+            let mut batch =
+                Batch { messages: Vec::new(), bytes: 0, bytes_max: self.batch_bytes.min(credit), denied: None };
             let moved = self.serve(stream, view, header, budget, out, &mut batch);
             idle = if moved { 0 } else { idle + 1 };
             if !batch.messages.is_empty() {
                 out.effects.push(Effect::Push { stream, batch: batch.messages });
+            }
+            if let Some((key, why)) = batch.denied {
+                self.revoke(key, why, header, out);
             }
             self.refresh(stream);
         }
@@ -120,7 +127,13 @@ impl WatchHub {
                     budget.spend_events(1);
                     break;
                 }
-                self.advance(WatcherKey { stream, id }, view, header, budget, out, batch);
+                let key = WatcherKey { stream, id };
+                if let Err(why) = self.check_access(key, view) {
+                    budget.spend_events(1);
+                    batch.denied = Some((key, why));
+                    return true;
+                }
+                self.advance(key, view, header, budget, out, batch);
             } else if has_arrived && state.is_pending() {
                 self.send_progress(stream, header, batch);
             } else {
@@ -159,7 +172,7 @@ impl WatchHub {
         let view = retained.as_ref().unwrap_or(view);
         if watcher.next < view.compacted() {
             self.forget(key);
-            self.streams.get_mut(&key.stream).expect("the stream is open").remember_compacted(key.id);
+            self.streams.get_mut(&key.stream).expect("the stream is open").remember_ended(key.id);
             out.mark(Mark::WatchCompacted);
             let compact_revision = view.compacted();
             let canceled = WatchResponse { canceled: true, compact_revision, ..response(header, 0, key.id) };

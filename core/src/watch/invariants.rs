@@ -18,7 +18,7 @@ impl WatchHub {
             assert_ne!(watcher.lagging, self.interests.is_waiting(watcher, *key), "a synced watcher is indexed");
             assert!(watcher.next >= watcher.start, "a watcher gets no event before its start");
             assert!(watcher.next <= watcher.start.max(self.head + 1), "a watcher is not ahead of the store");
-            assert!(!stream.compacted.contains(&key.id), "a watcher that a compaction has canceled is gone");
+            assert!(!stream.ended.contains(&key.id), "a watcher that the server has canceled is gone");
             synced += usize::from(!watcher.lagging);
         }
         assert_eq!(self.interests.verify(), (self.watchers.len(), synced), "the index has nothing but the watchers");

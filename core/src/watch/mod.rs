@@ -28,8 +28,9 @@
 //!   for each watcher, the client is sending without reading, and its stream is closed with "too many requests". etcd
 //!   stops reading the client's requests instead, which can deadlock a client while its writes are blocked.
 //!
-//! This module knows nothing about Raft, leases, permissions or other members.
+//! This module knows nothing about Raft, leases or other members.
 
+mod access;
 mod budget;
 mod deliver;
 mod follow;
@@ -48,6 +49,7 @@ use std::time::Duration;
 
 use prost::Message as _;
 
+use self::access::Reauthorization;
 use self::budget::Budget;
 use self::follow::Announced;
 use self::interests::Interests;
@@ -56,7 +58,7 @@ use self::round_robin::RoundRobin;
 use self::stream::{Stream, WatchId, Watcher};
 use self::window::Window;
 pub use crate::config::SLICE_EVENTS;
-use crate::contract::Status;
+use crate::contract::{Caller, Status};
 use crate::effect::{Effect, Outputs};
 use crate::key_range::KeyRange;
 use crate::mark::Mark;
@@ -130,6 +132,7 @@ pub struct WatchHub {
     /// The events of abandoned responses, which are freed in slices.
     abandoned: Vec<Vec<SharedEvent>>,
     retained: Retained,
+    reauthorization: Reauthorization,
     /// Whether the last slice has left work.
     is_behind: bool,
     /// Whether the store is unloaded, so that no event can be read.
@@ -166,6 +169,7 @@ impl WatchHub {
             narrow_range: None,
             abandoned: Vec::new(),
             retained: Retained::default(),
+            reauthorization: Reauthorization::default(),
             is_behind: false,
             is_paused: false,
             credit_due_at: Instant::default(),
@@ -249,10 +253,23 @@ impl WatchHub {
         now: Instant,
         out: &mut Outputs,
     ) -> bool {
+        self.request_by(stream, (Caller::Nobody, request), view, header, now, out)
+    }
+
+    /// Like [`WatchHub::request`], for an authorized caller whose token is resolved.
+    pub(crate) fn request_by(
+        &mut self,
+        stream: StreamId,
+        (owner, request): (Caller, WatchRequest),
+        view: &StoreView,
+        header: &ResponseHeader,
+        now: Instant,
+        out: &mut Outputs,
+    ) -> bool {
         self.look(view);
         if self.streams.contains_key(&stream) {
             match request.request_union {
-                Some(RequestUnion::CreateRequest(create)) => self.create(stream, create, view, header, now),
+                Some(RequestUnion::CreateRequest(create)) => self.create(stream, owner, create, view, header, now),
                 Some(RequestUnion::CancelRequest(cancel)) => self.cancel(stream, cancel.watch_id, header),
                 Some(RequestUnion::ProgressRequest(_)) => self.ask_for_progress(stream),
                 None => {}
@@ -385,6 +402,7 @@ impl WatchHub {
             self.abandoned.pop_if(|events| events.is_empty());
         }
         let [mut matching, mut sending] = [self.slice_events; 2].map(Budget::of_a_slice);
+        self.reauthorize_some(view, header, &mut Budget::of_a_slice(self.slice_events), out);
         self.follow(view, &mut matching, out);
         self.deliver(view, header, &mut sending, out);
         if sending.has_used_up_credit {
@@ -395,7 +413,8 @@ impl WatchHub {
 
     /// Returns whether [`WatchHub::pump`] has work to do now.
     pub fn has_work(&self) -> bool {
-        (!self.has_arrived() || !self.ready.is_empty() || !self.abandoned.is_empty()) && !self.is_paused
+        let has_chores = !self.abandoned.is_empty() || self.reauthorization.is_running();
+        (!self.has_arrived() || !self.ready.is_empty() || has_chores) && !self.is_paused
     }
 
     /// Returns whether the cursor has reached the store's revision, and all matching watchers are marked as lagging.
@@ -441,6 +460,7 @@ impl WatchHub {
         assert!(view.revision() >= self.head, "a store does not go back");
         assert!(self.cursor <= self.head, "the cursor does not pass the store");
         self.head = view.revision();
+        self.reauthorization.follow(view, !self.watchers.is_empty());
         if self.watchers.is_empty() {
             self.cursor = self.head;
             self.announced.clear();
@@ -453,6 +473,7 @@ impl WatchHub {
     fn create(
         &mut self,
         stream: StreamId,
+        owner: Caller,
         create: WatchCreateRequest,
         view: &StoreView,
         header: &ResponseHeader,
@@ -475,7 +496,7 @@ impl WatchHub {
         let state = self.streams.get_mut(&stream).expect("the stream is open");
         state.watchers += 1;
         state.watchers_peak = state.watchers_peak.max(state.watchers);
-        state.compacted.remove(&id);
+        state.ended.remove(&id);
         if lagging {
             state.lagging.insert(id);
         }
@@ -493,6 +514,7 @@ impl WatchHub {
         let revision = self.head;
         state.control.push_back(WatchResponse { created: true, ..response(header, revision, id) });
         let watcher = Watcher {
+            owner,
             range,
             start,
             created_at: revision,
@@ -540,7 +562,7 @@ impl WatchHub {
         self.streams.get_mut(&stream).expect("the stream is open").control.push_back(reply);
     }
 
-    /// Handles a cancel request, ignoring unknown watchers. A watcher that a compaction canceled is still acknowledged,
+    /// Handles a cancel request, ignoring unknown watchers. A watcher that the server canceled is still acknowledged,
     /// because the client may be waiting for the response.
     fn cancel(&mut self, stream: StreamId, id: WatchId, header: &ResponseHeader) {
         let key = WatcherKey { stream, id };
@@ -549,7 +571,7 @@ impl WatchHub {
             self.forget(key);
         }
         let state = self.streams.get_mut(&stream).expect("the stream is open");
-        if state.compacted.remove(&id) || is_there {
+        if state.ended.remove(&id) || is_there {
             let reply = WatchResponse { canceled: true, ..response(header, self.head, id) };
             state.control.push_back(reply);
         }

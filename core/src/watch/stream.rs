@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::deliver::Unfinished;
 use super::round_robin::RoundRobin;
 use super::window::WindowEvent;
+use crate::contract::Caller;
 use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::time::Instant;
@@ -18,8 +19,8 @@ pub(super) type WatchId = i64;
 /// A watcher may be created, canceled and created again before its client reads the first reply.
 const REPLIES_PER_WATCHER: u64 = 3;
 
-/// How many watchers that a compaction canceled are remembered per stream.
-const COMPACTED_MAX: usize = 1_024;
+/// How many watchers that the server canceled are remembered per stream.
+const ENDED_MAX: usize = 1_024;
 
 /// A client has a backlog once it has been behind for this long. A burst can use up the credit of a fast client, too.
 const BACKLOG_DELAY: Duration = Duration::from_secs(1);
@@ -55,8 +56,8 @@ pub(super) struct Stream {
     pub notified: BTreeSet<WatchId>,
     /// Those of them for which a notification is due.
     pub progress_due: BTreeSet<WatchId>,
-    /// The most recent watchers that a compaction canceled, and that the client has not canceled yet.
-    pub compacted: BTreeSet<WatchId>,
+    /// The most recent watchers that the server canceled, and that the client has not canceled yet.
+    pub ended: BTreeSet<WatchId>,
     /// When progress notifications are due next; `None` if `notified` is empty.
     pub tick: Option<Instant>,
 }
@@ -104,11 +105,11 @@ impl Stream {
         !self.future.is_empty()
     }
 
-    /// Remembers that a compaction canceled the watcher `id`, so that a later cancel request still gets a response.
-    pub fn remember_compacted(&mut self, id: WatchId) {
-        self.compacted.insert(id);
-        if self.compacted.len() > COMPACTED_MAX {
-            self.compacted.pop_first();
+    /// Remembers that the server canceled the watcher `id`, so that a later cancel request still gets a response.
+    pub fn remember_ended(&mut self, id: WatchId) {
+        self.ended.insert(id);
+        if self.ended.len() > ENDED_MAX {
+            self.ended.pop_first();
         }
     }
 
@@ -128,6 +129,8 @@ impl Stream {
 /// A watcher's range, options and position. It never buffers events.
 #[derive(Debug)]
 pub(super) struct Watcher {
+    /// Who has created it.
+    pub owner: Caller,
     /// The watched keys.
     pub range: KeyRange,
     /// The `start_revision` of its creation; 0 for "from now on".

@@ -105,3 +105,19 @@ fn founders_may_know_each_other_by_different_names() {
     cluster.run_ms(5_000);
     cluster.ask(0, put("k")).expect("a write");
 }
+
+/// A JWT is valid unless its auth revision is below that of its user's password.
+#[test]
+fn no_token_of_the_former_cluster_is_valid_after_a_restore() {
+    use detcd_core::proto::etcdserverpb as pb;
+
+    let mut former = Cluster::new(1, |_| {});
+    former.leader();
+    former.run_ms(1_000);
+    former.ask(0, Request::UserAdd(pb::AuthUserAddRequest { name: "app".into(), ..Default::default() })).unwrap();
+    let backup = former.node(0).view();
+    former.ask(0, Request::RoleAdd(pb::AuthRoleAddRequest { name: "later".into() })).unwrap();
+    let revisions = Revisions { bump: 1_000, mark_compacted: true };
+    let restored = restore_view(&backup, former.config(0), revisions).expect("a valid state").view();
+    assert!(restored.auth().user("app").expect("it is restored").since > former.node(0).view().auth().revision());
+}

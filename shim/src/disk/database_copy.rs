@@ -14,8 +14,8 @@ use detcd_core::backup::etcdutl::{DATABASE, may_be_restored};
 use detcd_core::pinned::Pinned;
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::wal::MARKS_FILE;
-use detcd_core::{Listing, StoreView};
-use tokio::sync::{oneshot, watch};
+use detcd_core::{Listing, NodeStatus, StoreView};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::DataDir;
 use crate::driver::Published;
@@ -56,26 +56,39 @@ pub(crate) struct Copier {
 }
 
 impl Copier {
-    /// Writes a copy as soon as the member has data, and then whenever it has changed and `interval` has passed.
+    /// Writes a copy as soon as the member has data, and then whenever it has changed and `interval` has passed. After
+    /// an erasure it does not wait, and removes the former copy if it cannot replace it.
     pub fn start(host: &Host, dir: Arc<DataDir>, published: Arc<Published>, interval: Duration) -> io::Result<Copier> {
         let ((stop, stops), (running, ended), own) = (watch::channel(false), oneshot::channel(), host.clone());
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        published.copy_requests.get_or_init(|| sender);
         host.dedicated("snap-db", async move {
-            let (mut copied, mut due_at) = (LogIndex(0), own.now());
+            let (mut copied, mut due_at, mut last_erased) = (LogIndex(0), own.now(), 0);
             while stops.has_changed().is_ok() {
-                let (is_last, term) = (*stops.borrow(), published.status().borrow().term);
-                let is_due = is_last || own.now() >= due_at;
-                let view =
-                    Some(published.view()).filter(|view| is_due && view.applied() > copied && !view.is_unloaded());
-                if let Some(view) = view {
+                let waiting: Vec<_> = std::iter::from_fn(|| requests.try_recv().ok()).collect();
+                let (is_last, NodeStatus { term, erased, .. }) = (*stops.borrow(), *published.status().borrow());
+                let is_erasing = std::mem::replace(&mut last_erased, erased) < erased || !waiting.is_empty();
+                let is_due = is_last || is_erasing || own.now() >= due_at;
+                let view = is_due.then(|| published.view()).filter(|view| view.applied() > copied);
+                let mut is_erased = view.is_none();
+                if let Some(view) = view.filter(|view| !view.is_unloaded()) {
                     let applied = view.applied();
-                    match write(&dir, view, term, &published) {
+                    let written = write(&dir, view, term, &published);
+                    match &written {
                         Ok(()) => copied = applied,
+                        Err(error) if is_erasing => {
+                            tracing::warn!(%error, "failed to write member/snap/db; removing the previous one")
+                        }
                         Err(error) => {
                             tracing::warn!(%error, "failed to write member/snap/db; keeping the previous one")
                         }
                     }
+                    is_erased = written.is_ok();
                     own.blocked().await;
                     due_at = own.now() + interval;
+                }
+                if is_erasing && (is_erased || remove(&dir).is_ok()) {
+                    waiting.into_iter().for_each(|request| request.send(()).unwrap_or_default());
                 }
                 if is_last {
                     break;

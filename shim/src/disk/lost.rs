@@ -1,7 +1,7 @@
 //! The `lost-TIME` directories, into which a member moves its files before it rejoins.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use detcd_core::wal::{MARKS_FILE, WAL_DIR, recorded_incarnation_id};
 
@@ -29,6 +29,12 @@ pub(crate) fn next_name(data_dir: &Path, unix_s: u64) -> String {
 /// Returns the names of the directories, oldest first.
 pub(crate) fn names(data_dir: &Path) -> Vec<String> {
     times(data_dir).iter().map(|time| format!("lost-{time}")).collect()
+}
+
+/// Returns the paths of the directories, of which each name can have two.
+pub(crate) fn paths(data_dir: &Path) -> Vec<PathBuf> {
+    let paths = names(data_dir).into_iter().flat_map(|name| FOLDERS.map(|folder| data_dir.join(folder).join(&name)));
+    paths.filter(|path| fs().exists(path)).collect()
 }
 
 /// Returns the cluster incarnation ID of the data in one of them, if it can be read.

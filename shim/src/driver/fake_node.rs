@@ -40,6 +40,7 @@ fn status(leader: u64) -> NodeStatus {
         standing: Default::default(),
         diverged_peer: None,
         is_stranded: false,
+        erased: 0,
         encryption: Default::default(),
     }
 }

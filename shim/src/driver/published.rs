@@ -6,7 +6,7 @@ use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 use detcd_core::clones::{Presence, Twin};
 use detcd_core::types::{ClusterId, NodeId};
 use detcd_core::{MemoryUse, Node, NodeStatus, StoreView};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::meetings;
 use super::member_status::{Following, MemoryStatus, Usage};
@@ -43,6 +43,8 @@ pub struct Published {
     pub(crate) slowed: Slowed,
     /// The meetings with other clusters.
     pub(crate) meetings: meetings::Meetings,
+    /// Set while the member keeps a copy at `member/snap/db`. Takes requests to replace it now, and answers on success.
+    pub(crate) copy_requests: OnceLock<mpsc::UnboundedSender<oneshot::Sender<()>>>,
 }
 
 #[derive(Debug)]
@@ -77,6 +79,7 @@ impl Published {
             takes_over: watch::Sender::default(),
             slowed: Slowed::default(),
             meetings: Default::default(),
+            copy_requests: OnceLock::new(),
             view: Mutex::new(ViewSlot { view: Some(view), readers: 0 }),
             republished: Condvar::new(),
             status: watch::Sender::new(status),

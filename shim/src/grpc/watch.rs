@@ -49,7 +49,7 @@ struct StreamState {
 
 impl Services {
     /// Opens a watch stream. A task passes the client's requests to the node, and the returned stream yields the node's
-    /// responses. Create requests that the node denies are written to the audit log.
+    /// responses. Watchers that the node denies or revokes are written to the audit log.
     pub(super) async fn watch(
         self: Arc<Self>,
         metadata: CallMetadata,
@@ -92,11 +92,12 @@ impl Services {
                 let mut audit_keys = state.audit_keys.lock().unwrap_or_else(PoisonError::into_inner);
                 audit_keys.remove(&creates_answered).unwrap_or_default()
             });
-            if let Some(keys) = keys
+            if message.head().canceled
                 && let Some((_, text)) = message.head().cancel_reason.split_once(" desc = ")
                 && let Some(why) = api::Status::of_message(text)
             {
-                self.audit_refusal(&metadata, "watch", || keys, why);
+                let what = || keys.unwrap_or_else(|| format!("open watcher {}", message.head().watch_id));
+                self.audit_refusal(&metadata, "watch", what, why);
             }
             Part::Message(backlog.reply(message))
         }))

@@ -89,11 +89,13 @@ excuses! {
 
     /// A token's use does not count until its member has been undisturbed for long enough to report it.
     Excuses TokenUseDuringFault = "permissions: token use during a fault",
+    /// In a run with members of the previous release, a watcher may outlast its permission.
+    Excuses WatcherOfPreviousRelease = "permissions: previous release",
     /// A token may expire just after a use, before the report of that use is due.
     Excuses TokenUseUnreported = "permissions: unreported token use",
     /// A request may be authorized by any state that its member had in the step that answers it. A keepalive,
-    /// TimeToLive, a compaction, HashKV, MoveLeader, Downgrade and a membership change may be by any state while they
-    /// are pending.
+    /// TimeToLive, a compaction, Defragment, HashKV, MoveLeader, Downgrade and a membership change may be by any state
+    /// while they are pending.
     Excuses AuthorizedByAnyState = "permissions: any state",
 
     /// Progress is required only under load, and under either partitions and crashes, or full disks. A very lossy

@@ -37,6 +37,7 @@ mod elapsed;
 pub mod elections;
 #[doc(hidden)]
 pub mod encryption;
+mod erasure;
 #[doc(hidden)]
 pub mod errors;
 mod excuses;
@@ -202,6 +203,7 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(acknowledgements::Acknowledgements::new(config)),
         Box::new(read_quorum::ReadQuorum::new(config)),
         Box::new(encryption::Encryption::new(config)),
+        Box::new(erasure::Erasure::new(config)),
         Box::new(errors::Errors::new(config)),
         Box::new(recovery::Recovery::new(config)),
         Box::new(progress::Progress::new(config)),

@@ -109,6 +109,8 @@ knobs! {
     value_file_bytes: 1..=GIB, Member(71), Among(VALUE_FILES, VALUE_FILES_PERMILLE, [128, 4 << 10]);
     /// How long a sole member keeps a value file that it no longer needs.
     value_file_grace_ms: 0..=u64::MAX, Member(79), Among(VALUE_FILES, VALUE_FILES_PERMILLE, [0, 3_000]);
+    /// A member begins to erase compacted values within this time, and after a start within a hundredth of it.
+    erasure_delay_ms: 0..=GIB, Member(80), Sometimes(80, 300, [0, 20_000]);
     /// The rate at which the scrub reads value files. It reads at most one in each heartbeat interval.
     value_scrub_bytes_per_s: 1..=u64::MAX, Member(72), Among(VALUE_FILES, VALUE_FILES_PERMILLE / 2, [1, 8 << 10]);
     /// If not 0, background jobs compress values, and encode and verify checkpoints. With 0, three server-level

@@ -49,10 +49,13 @@ macro_rules! convert {
     };
 }
 
-/// Implements the conversion of a struct, field by field.
+/// Implements the conversion of a struct, field by field. Those after a semicolon are new.
 macro_rules! convert_fields {
-    ($from:ident -> $to:ident, $($path:ident)::+ { $($field:ident),+ }) => {
-        convert!($from -> $to, $($path)::+, |From { $($field),+ }| To { $($field: $field.convert()),+ });
+    ($from:ident -> $to:ident, $($path:ident)::+ { $($field:ident),+ $(; $($new:ident),+)? }) => {
+        convert!($from -> $to, $($path)::+, |From { $($field),+ }| To {
+            $($field: $field.convert(),)+
+            $($($new: Default::default(),)+)?
+        });
     };
 }
 
@@ -150,7 +153,7 @@ convert_variants!(previous -> today, log::EntryKind: Normal, ConfChange, ConfCha
 convert_fields!(previous -> today, log::ConfState { voters, learners, voters_outgoing, learners_next, auto_leave });
 convert_fields!(previous -> today, NodeStatus {
     phase, member, role, term, leader, commit, applied, last, durable, state, unheard, version, readiness, members,
-    is_disk_full, encryption, standing, diverged_peer, is_stranded
+    is_disk_full, encryption, standing, diverged_peer, is_stranded; erased
 });
 convert!(previous -> today, encryption::EncryptionStatus, |status| {
     assert_eq!(status, From::default(), "members have no keys with mixed versions");

@@ -223,20 +223,14 @@ pub(crate) fn needs_entry(request: &Request) -> bool {
 /// Returns the error with which a stranded member refuses a request, or `None` if it may still be able to serve it.
 /// A keepalive needs only the leader, so a bad disk does not hold it up.
 pub(crate) fn refusal_if_stranded(request: &Request) -> Option<Status> {
-    use Request::{Defragment, Downgrade, Hash, HashKv, LeaseKeepAlive, LeaseLeases, MoveLeader};
+    use Request::{Downgrade, Hash, HashKv, LeaseKeepAlive, LeaseLeases, MoveLeader};
     let is_served = match request {
         _ if needs_entry(request) => return Some(Status::NotForwarded),
         Request::Range(range) => range.serializable,
         Request::Txn(txn) => validate::is_serializable(txn),
         Request::MemberList(list) => !list.linearizable,
         Downgrade(downgrade) => downgrade.action() == DowngradeAction::Cancel,
-        Request::Status(_)
-        | Defragment(_)
-        | Hash(_)
-        | HashKv(_)
-        | LeaseKeepAlive(_)
-        | LeaseLeases(_)
-        | MoveLeader(_) => true,
+        Request::Status(_) | Hash(_) | HashKv(_) | LeaseKeepAlive(_) | LeaseLeases(_) | MoveLeader(_) => true,
         _ => false,
     };
     (!is_served).then_some(Status::Stranded)

@@ -69,7 +69,7 @@ pub(crate) enum Need {
 impl Need {
     fn of(request: &Request) -> Need {
         match request {
-            Request::Status(_) | Request::Defragment(_) => Need::Nothing,
+            Request::Status(_) => Need::Nothing,
             // The last two make up `Authenticate`, which etcd's Go client calls for each keepalive stream.
             Request::LeaseKeepAlive(_) | Request::AuthStatus(_) | Request::Login(_) => Need::PastBarrier,
             Request::MemberList(_) => Need::Listed,

@@ -49,10 +49,12 @@ impl Member {
     }
 
     /// Returns whether a permitted request must be checked again after a ReadIndex round. Finalizing an upgrade cannot
-    /// be undone, and no entry names its caller. The round also tells this member whether the version is held.
+    /// be undone, and no entry names its caller. The round also tells this member whether the version is held, and
+    /// which compaction a defragmentation has to erase.
     fn must_confirm(&self, call: CallId, request: &Request) -> bool {
         let cancels = matches!(request, Request::Downgrade(it) if it.action() == DowngradeAction::Cancel);
         cancels && self.store.state.as_view().version() < self.ctx.config.version
+            || matches!(request, Request::Defragment(_))
             || self.must_confirm_token(call, request)
     }
 
@@ -78,7 +80,7 @@ impl Member {
             Request::Range(range) => range.serializable,
             Request::Txn(txn) => validate::is_serializable(txn),
             Request::MemberList(list) => !list.linearizable,
-            Request::Status(_) | Request::Defragment(_) | Request::LeaseLeases(_) => true,
+            Request::Status(_) | Request::LeaseLeases(_) => true,
             Request::Hash(_) | Request::HashKv(_) => true,
             _ => false,
         };

@@ -79,13 +79,6 @@ impl Member {
             self.read(call, read::downgrade(request), out);
         }
     }
-
-    /// There is nothing to defragment: the store keeps no free pages. But the client wants the space of the sweep.
-    fn defragment(&mut self, call: CallId, _: pb::DefragmentRequest, out: &mut Outputs) {
-        self.maintenance.sweep.is_requested = true;
-        self.snapshots.grace.waive(self.ctx.now);
-        self.clients.reply(call, Ok(Response::Defragment(pb::DefragmentResponse { header: None })), out);
-    }
 }
 
 macro_rules! define_dispatch {

@@ -5,6 +5,7 @@ mod apply;
 mod authorization;
 mod dispatch;
 pub(super) mod diverged_peers;
+mod erasure;
 mod failover;
 mod frames;
 mod hashes;
@@ -41,6 +42,7 @@ use crate::node::context::{NodeContext, initial_sequence};
 use crate::node::log::Log;
 use crate::node::maintenance::Maintenance;
 use crate::node::member::diverged_peers::DivergedPeers;
+use crate::node::member::erasure::Erasure;
 use crate::node::member::failover::Contact;
 use crate::node::member::histories::Histories;
 use crate::node::member::leadership_transfer::LeadershipTransfer;
@@ -116,6 +118,7 @@ pub(super) struct Member {
     /// The pending requests to finalize an upgrade, with their timeouts.
     finalizing: Vec<(CallId, Instant)>,
     rekeying: Rekeying,
+    erasure: Erasure,
     abstention_marker: AbstentionMarker,
     /// The soft state that `observe_soft_state` last saw.
     soft_state: SoftState,
@@ -172,6 +175,7 @@ impl Member {
             transfers: Vec::new(),
             finalizing: Vec::new(),
             rekeying: start.rekeying,
+            erasure: Erasure::default(),
             abstention_marker: start.abstention_marker,
         };
         member.log.consensus.restore_term_bounds(&member.store.state.as_view().store.term_starts);
@@ -229,6 +233,7 @@ impl Member {
             Input::JobDone { id } => {
                 self.snapshots.job_done(id, &mut self.log);
                 self.store.values.job_done(id, &mut self.log);
+                self.store.rebasing.iter_mut().for_each(|rebasing| rebasing.job_done(id));
             }
             Input::Unreadable { revision, sub } => self.store.on_unreadable_reported(Position { revision, sub }),
             Input::Memory(memory) => self.on_memory_measured(memory, out),
@@ -341,6 +346,7 @@ impl Member {
             Ok(_) => {
                 if result.is_ok() {
                     self.rekeying.succeeded(op);
+                    self.erasure.succeeded(op);
                 }
                 if !self.value_disk_done(op, result, out)
                     && !self.abstention_disk_done(op, result)

@@ -42,6 +42,7 @@ impl Member {
         self.store.watches.pump_unless_behind(self.store.state.as_view(), &header, self.ctx.now, out);
         self.activate_key();
         self.store.advance_values(&self.ctx, &mut self.log, out);
+        self.advance_erasure(out);
         self.snapshots.trim_log(&self.ctx, &mut self.log, &mut self.store, out);
         self.snapshots.checkpoint_step(&self.ctx, &mut self.log, &self.store, out);
         if self.store.state.as_view().needs_version_5() || self.snapshots.receiving.is_compressed() {
@@ -144,6 +145,7 @@ impl Member {
             self.observe_soft_state(out);
             if let Some(meta) = ready.snapshot.clone() {
                 self.snapshots.install_begin(&self.ctx, &mut self.log, &mut self.store, &mut ready, meta, out);
+                self.restart_erasure();
                 self.clients.proposals.set_snapshot_barrier();
                 self.clients.deferred.set_unloaded(self.store.is_unloaded());
                 return true;

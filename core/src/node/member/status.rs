@@ -41,6 +41,7 @@ impl Member {
             standing: self.standing(),
             diverged_peer: self.diverged_peers.first(),
             is_stranded: self.stranding.is_stranded,
+            erased: self.erasure.erased,
         }
     }
 

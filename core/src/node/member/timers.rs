@@ -24,7 +24,7 @@ struct Timer {
 
 /// All timers. The Raft tick comes first, because it can make a leader step down. The others are independent, but their
 /// order is the order of the effects, so changing it changes the simulator's digests.
-const TIMERS: [Timer; 14] = [
+const TIMERS: [Timer; 15] = [
     Timer { why: "raft tick", due_at: |member| Some(member.next_tick), run: Some(Member::tick) },
     Timer { why: "lost link", due_at: |member| member.contact.suspect_at(), run: Some(Member::suspect_if_due) },
     Timer {
@@ -75,6 +75,11 @@ const TIMERS: [Timer; 14] = [
         why: "compression",
         due_at: |member| member.store.next_compression(&member.ctx),
         run: None, // `step` begins with a slice.
+    },
+    Timer {
+        why: "rebasing",
+        due_at: |member| member.store.next_rebasing(),
+        run: Some(|Member { ctx, log, store, .. }, out| store.rebase_some(ctx, &mut log.jobs, out)),
     },
     Timer {
         why: "repacking",
@@ -204,6 +209,7 @@ impl Member {
         if needs_entry {
             maintenance.attributes.republish(ctx, clients, log, store, out);
         }
+        self.tick_erasure(out);
         self.poll_removal_status(out);
         self.report_shortage(out);
         if self.log.ticks.is_multiple_of(STATE_INTERVAL_TICKS) {

@@ -78,10 +78,14 @@ impl Member {
             if let Err(refusal) = view.permits_watcher(caller, create) {
                 return self.store.watches.forbid(stream, refusal, view, &header, out);
             }
-            if self.store.unverified_watchers.begin(stream, caller, create) {
+            if let Caller::Token(hash) = caller
+                && view.auth().is_enabled()
+                && self.store.unverified_watchers.begin(stream, hash)
+            {
                 self.clients.reads.enqueue(Waiter::Watchers);
             }
         }
-        self.store.watches.request(stream, request, view, &header, self.ctx.now, out);
+        let owner = view.auth().identify(caller);
+        self.store.watches.request_by(stream, (owner, request), view, &header, self.ctx.now, out);
     }
 }

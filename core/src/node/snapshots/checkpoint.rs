@@ -154,7 +154,7 @@ impl Checkpoints {
         (self.newest.is_some() && self.newest_key != log.writer.active_key()).then_some(next)
     }
 
-    pub(super) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.writing.is_some() || self.pending_record.is_some()
     }
 }

@@ -225,7 +225,7 @@ impl Snapshots {
         log.consensus.installed(hard_state);
         store.pass_bindings(log);
         let header = store.header(ctx, log);
-        store.reauthorize_watchers(out);
+        store.end_watchers_of_lost_tokens(out);
         store.watches.applied(store.state.as_view(), &header, ctx.now, out);
         self.receiving_begin_announced(ctx, log, out);
         Some(before)

@@ -9,7 +9,7 @@ pub(crate) mod receive;
 pub(crate) mod reserve;
 pub(crate) mod send;
 mod trimming;
-mod value_files;
+pub(crate) mod value_files;
 pub(crate) mod window;
 
 use crate::effect::FileName;

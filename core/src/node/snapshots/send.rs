@@ -40,6 +40,8 @@ pub(crate) struct Sending {
     catching_up: BTreeMap<NodeId, CatchingUp>,
     /// When the newest transfer began. The log is kept for all of them together.
     pub(super) newest: Pinned,
+    /// Whether an erasure waits for the transfers, which then must not stall.
+    pub(crate) is_awaited: bool,
 }
 
 /// A snapshot transfer to one follower.
@@ -230,7 +232,9 @@ impl Snapshots {
     ) {
         let timeouts = if is_memory_scarce { IDLE_ELECTION_TIMEOUTS } else { STALL_ELECTION_TIMEOUTS };
         let is_stalled = |progressed_at: Instant| ctx.now - progressed_at >= ctx.config.election_timeout * timeouts;
-        let holds_log = log.consensus.log_bytes() >= ctx.config.log_bytes_max || !store.values.log.is_empty();
+        let holds_log = log.consensus.log_bytes() >= ctx.config.log_bytes_max
+            || !store.values.log.is_empty()
+            || self.sending.is_awaited;
         let peers: Vec<NodeId> = self.sending.to.keys().copied().collect();
         for peer in peers {
             let Attempt { meta, window, until, compacted, pinned, .. } = &self.sending.to[&peer];

@@ -26,27 +26,20 @@ const FREED_FACTOR: u64 = 2;
 /// The number of ticks after which a value file that found the disk full is tried again.
 const RETRY_TICKS: u64 = 10;
 
-/// For how long after a defragmentation the grace period does not apply. The sweep and a checkpoint come first.
-const WAIVED_FOR: Duration = Duration::from_secs(60);
-
 /// The unneeded value files that a sole member keeps.
 #[derive(Default)]
 pub(crate) struct Grace {
     /// Since when each file is unneeded.
     since: BTreeMap<u64, Instant>,
-    waived_until: Instant,
+    /// Whether the next tick keeps none of them, because a client has asked for a defragmentation.
+    pub(crate) is_waived: bool,
 }
 
 impl Grace {
-    /// Gives up the files, because the operator wants their space.
-    pub(crate) fn waive(&mut self, now: Instant) {
-        self.waived_until = now + WAIVED_FOR;
-    }
-
     /// Returns those of the `unneeded` files that stay. Together they are no larger than the quota, as etcd's database.
     fn keep(&mut self, ctx: &NodeContext, log: &Log, store: &Store, unneeded: &BTreeSet<u64>) -> BTreeSet<u64> {
         self.since.retain(|number, _| unneeded.contains(number));
-        if store.state.as_view().members().count() > 1 || is_cramped(log, store) || ctx.now < self.waived_until {
+        if self.is_waived || store.state.as_view().members().count() > 1 || is_cramped(log, store) {
             return BTreeSet::new();
         }
         let grace = Duration::from_millis(ctx.config.value_file_grace_ms);
@@ -65,7 +58,7 @@ impl Grace {
 }
 
 /// Returns whether the member waits for disk space.
-fn is_cramped(log: &Log, store: &Store) -> bool {
+pub(crate) fn is_cramped(log: &Log, store: &Store) -> bool {
     log.lacks_reserve || log.writer.lacks_space() || store.values.new_files().any(|it| it.denied_bytes().is_some())
 }
 

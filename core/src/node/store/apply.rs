@@ -157,7 +157,7 @@ impl Store {
     ///
     /// 1. Before it, a new leader's first entry starts the lease clock. The values that later steps compare against are
     ///    saved.
-    /// 2. After it, new watchers are reauthorized if the auth state changed, and an accepted membership change is
+    /// 2. After it, the tokens of new watchers are checked after an auth entry, and an accepted membership change is
     ///    passed to Raft. The divergence check, compaction hashes and lease clock are updated.
     ///
     /// After the last entry of a batch, the caller must call `publish_applied`, which informs Raft and the watchers.
@@ -187,7 +187,6 @@ impl Store {
         let compacted = self.state.as_view().compacted();
         let before = command.compaction().map(|_| self.state.view());
         let checked_at = self.is_noted(command).then(|| self.state.as_view().revision());
-        let auth_before = self.state.as_view().auth().standing();
         let bindings_before = self.bindings_digest();
         if is_sliced {
             // The old store holds the last references to the index nodes of all deleted keys.
@@ -200,10 +199,9 @@ impl Store {
         if was_standby && self.state.as_view().standby().is_none() && self.leads_with_entry(log, entry) {
             self.leases.lead(ctx.now);
         }
-        if auth_before != self.state.as_view().auth().standing() {
-            self.reauthorize_watchers(out);
+        if command.auth_change().is_some() {
+            self.end_watchers_of_lost_tokens(out);
         }
-        self.end_watchers_of_lost_tokens(command, out);
         if let Some(revision) = checked_at {
             let refusal = applied.result.as_ref().err().copied();
             out.notes.push(Note::Judged { index: entry.index, revision, entry: entry.data.clone(), refusal });

@@ -14,7 +14,7 @@ use crate::time::Instant;
 use crate::types::JobId;
 
 /// The time from the start of one slice to the next, unless compression is behind.
-const SLICE_INTERVAL: Duration = Duration::from_millis(1);
+pub(super) const SLICE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A background job compresses up to this many steps' worth of records, because each result costs the node a step.
 const STEPS_PER_JOB: u64 = 8;
@@ -53,6 +53,12 @@ impl Compression {
     }
 }
 
+/// Returns the size of the records in one slice.
+pub(super) fn slice_bytes(config: &NodeConfig) -> u64 {
+    let steps = if config.background_threads > 0 { STEPS_PER_JOB } else { 1 };
+    config.compress_step_bytes.max(1).saturating_mul(steps)
+}
+
 /// Returns the size of the cold records that wait for compression, or `None` if it is off.
 pub(crate) fn backlog_bytes(config: &NodeConfig, state: &StateMachine) -> Option<u64> {
     let view = state.as_view();
@@ -87,11 +93,11 @@ impl Store {
         let Some(due_at) = due_at else { return };
         if let Some(mut compressor) = compressor.take_if(|_| due_at <= ctx.now || *is_behind) {
             *next_at = ctx.now + SLICE_INTERVAL;
-            let steps = if ctx.config.background_threads > 0 { STEPS_PER_JOB } else { 1 };
-            let bytes = backlog_bytes.min(step_bytes.saturating_mul(steps));
+            let bytes = backlog_bytes.min(slice_bytes(&ctx.config));
             let history = self.state.as_view().store.mvcc.history.clone();
+            let sharing = self.state.as_view().auth().sharing();
             *job = Some(jobs.start(move || {
-                let slice = compressor.compress_slice(history, bytes);
+                let slice = compressor.compress_slice(history, sharing, bytes);
                 (compressor, slice)
             }));
         }

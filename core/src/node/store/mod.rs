@@ -6,6 +6,7 @@ pub(crate) mod apply;
 pub(crate) mod compression;
 pub(crate) mod divergence;
 pub(crate) mod hashes;
+mod rebasing;
 pub(crate) mod recent_digests;
 pub(crate) mod repacking;
 pub(crate) mod values;
@@ -23,6 +24,7 @@ use crate::node::log::Log;
 use crate::node::store::compression::Compression;
 use crate::node::store::divergence::DivergenceCheck;
 use crate::node::store::hashes::Hashes;
+use crate::node::store::rebasing::Rebasing;
 use crate::node::store::recent_digests::RecentDigests;
 use crate::node::store::repacking::Repacking;
 use crate::node::store::values::Values;
@@ -46,6 +48,7 @@ pub(crate) struct Store {
     /// The term in which this member became leader, until the first entry of that term is applied.
     pub(crate) leads_in: Option<Term>,
     pub(crate) compression: Compression,
+    pub(crate) rebasing: Option<Rebasing>,
     repacking: Repacking,
     pub(crate) values: Values,
     pub(crate) hashes: Hashes,
@@ -70,6 +73,7 @@ impl Store {
                 .with_leases_per_step(config.leases_per_step),
             leads_in: None,
             compression: Compression::new(config),
+            rebasing: None,
             repacking: Repacking::default(),
             values: Values::default(),
             hashes: Hashes::default(),

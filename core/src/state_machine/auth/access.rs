@@ -1,13 +1,14 @@
 //! Authorization (contract, section 1.6): the permission rules that the request table refers to.
 //!
 //! A request is authorized against the state on which it takes effect: a write when it is applied, a read on the view
-//! that it reads, a lease renewal on the leader, and a watcher when it is created.
+//! that it reads, a lease renewal on the leader, and a watcher on each state from which it gets events.
 
 use std::ops::Bound;
 
 use super::role::{End, Use};
 use super::{Auth, User};
 use crate::contract::{Caller, ReadRequest, Request, Status, requests};
+use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{self as pb, AuthChange};
 use crate::state_machine::lease::Leases;
@@ -113,6 +114,27 @@ impl StoreView {
     pub(crate) fn permits_watcher(&self, caller: &Caller, create: &pb::WatchCreateRequest) -> Authorization {
         let key = if create.key.is_empty() { &[0][..] } else { &create.key };
         self.store.authorize(caller, |access| access.keys(Use::Read, key, &create.range_end))
+    }
+
+    /// Checks that the `owner` of an open watcher may still read its range. A token was resolved when the watcher was
+    /// created, so neither its expiry nor a change of other users counts.
+    ///
+    /// Fails with `PermissionDenied` if the user may not. Any other error says that the user is no longer known.
+    pub(crate) fn permits_open_watcher(&self, owner: &Caller, range: &KeyRange) -> Authorization {
+        let auth = self.auth();
+        if auth.is_enabled
+            && let Caller::User { name, .. } = owner
+            && auth.user(name).is_none()
+        {
+            return Err(Status::PermissionDenied);
+        }
+        let range_end = match range {
+            KeyRange::One(_) => &[][..],
+            KeyRange::Span(_, end) => end,
+            KeyRange::From(_) => &[0],
+        };
+        self.store
+            .authorize(owner, |access| Access { is_stale: false, ..*access }.keys(Use::Read, range.start(), range_end))
     }
 }
 

@@ -138,8 +138,7 @@ impl Auth {
     /// Deletes a role and revokes it from all users, so that a later role with the same name grants them nothing.
     fn delete_role(&mut self, name: &str) -> Result<(), Status> {
         self.protect(name == ROOT)?;
-        let role = self.roles.remove(name).ok_or(Status::RoleNotFound)?;
-        self.sum.take(&role.counted());
+        self.remove_role(name).ok_or(Status::RoleNotFound)?;
         for user in self.users.clone().values().filter(|user| user.has_role(name)) {
             self.set_user(user.without(name));
         }

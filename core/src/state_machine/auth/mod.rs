@@ -22,7 +22,8 @@ pub use self::user::User;
 use crate::contract::{Caller, Status};
 use crate::digest::Digest;
 use crate::proto::etcdserverpb as pb;
-use crate::types::LogIndex;
+use crate::state_machine::compression::Sharing;
+use crate::types::{LogIndex, Revision};
 
 /// The name of the user that must exist while auth is enabled, and of the role that permits everything.
 const ROOT: &str = "root";
@@ -38,6 +39,8 @@ pub struct Auth {
     pub(crate) tokens: Tokens,
     /// The digest and size of all users and roles.
     sum: Sum,
+    /// The number of roles that may write keys without reading them.
+    blind_roles: u64,
 }
 
 /// The running digest and size of a set of users, roles or tokens.
@@ -124,6 +127,16 @@ impl Auth {
         self.users.get(name).map(Arc::as_ref)
     }
 
+    /// Returns the names of the users that have a role.
+    pub fn users_with<'a>(&'a self, role: &'a str) -> impl Iterator<Item = &'a Arc<str>> {
+        self.users.values().filter(move |user| user.roles.iter().any(|it| it == role)).map(|user| &user.name)
+    }
+
+    /// Returns whether a role exists.
+    pub fn has_role(&self, name: &str) -> bool {
+        self.role(name).is_ok()
+    }
+
     pub(crate) fn role(&self, name: &str) -> Result<&Role, Status> {
         self.roles.get(name).map(Arc::as_ref).ok_or(Status::RoleNotFound)
     }
@@ -163,9 +176,39 @@ impl Auth {
 
     /// Inserts a role, replacing any role with the same name.
     pub(crate) fn set_role(&mut self, role: Role) {
+        self.remove_role(&role.name);
         self.sum.add(&role.counted());
-        if let Some(former) = self.roles.insert(Arc::clone(&role.name), Arc::new(role)) {
-            self.sum.take(&former.counted());
+        self.blind_roles += u64::from(role.is_blind());
+        self.roles.insert(Arc::clone(&role.name), Arc::new(role));
+    }
+
+    fn remove_role(&mut self, name: &str) -> Option<Arc<Role>> {
+        let role = self.roles.remove(name)?;
+        self.sum.take(&role.counted());
+        self.blind_roles -= u64::from(role.is_blind());
+        Some(role)
+    }
+
+    /// Returns which values may be compressed against each other. The size of a frame shows how much its value
+    /// resembles the base, so whoever can write the value must be able to read the base.
+    pub(crate) fn sharing(&self) -> Sharing {
+        match (self.is_enabled, self.blind_roles) {
+            (false, _) => Sharing::AcrossKeys,
+            (true, 0) => Sharing::WithinKey,
+            (true, _) => Sharing::None,
+        }
+    }
+
+    /// Adds `bump` to the auth revision, and ends all logins. After a recovery that may have lost changes, a JWT of
+    /// the lost history would otherwise pass for a current one.
+    pub(crate) fn bump(&mut self, bump: Revision) {
+        if bump == 0 || !self.is_used() {
+            return;
+        }
+        self.changes += bump.unsigned_abs().min((u64::MAX / 4).saturating_sub(self.changes));
+        self.tokens = Tokens::default();
+        for user in self.users.clone().values() {
+            self.set_user(User { since: self.revision(), ..User::clone(user) });
         }
     }
 

@@ -64,6 +64,11 @@ impl Role {
         (!matches!(end, End::Before(end) if end <= key)).then_some(end)
     }
 
+    /// Returns whether the role has a permission to write without reading.
+    pub(super) fn is_blind(&self) -> bool {
+        self.permissions.iter().any(|permission| permission.perm_type == i32::from(Type::Write))
+    }
+
     /// Returns the bytes that represent the role in the state digest.
     pub(super) fn counted(&self) -> Vec<u8> {
         [&b"rol1"[..], &self.encode()].concat()

@@ -6,7 +6,7 @@ use im::{OrdMap, OrdSet};
 
 use crate::state_machine::record::{Position, Record};
 
-/// The bases in a store. One that compaction removes is *retained* until its last dependent is gone. It is then no
+/// The bases in a store. One that compaction removes is *retained* while it has dependents. It is then no
 /// part of the replicated state, but it takes memory, and snapshots carry it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Bases {
@@ -95,7 +95,9 @@ impl Bases {
     ) {
         let mut recounted = Bases::default();
         for record in records.chain(self.retained.values()) {
-            let is_kept = |base: &Record| find(base.at()).is_some_and(|kept| kept.is_same(base));
+            let is_kept = |base: &Record| {
+                find(base.at()).is_some_and(|kept| kept.is_same(base) || kept.digest() == base.digest())
+            };
             assert!(record.base().is_none_or(is_kept), "a base is kept while a record depends on it");
             assert!(record.base().is_none_or(|base| !base.is_on_disk()), "a base is in memory");
             recounted.acquire(record);

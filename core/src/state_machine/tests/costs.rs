@@ -141,7 +141,8 @@ fn a_slice_that_a_sweep_has_overtaken_is_stored_only_as_far_as_its_bases_exist()
         machine.apply(machine.applied().next(), &pb::InternalRaftRequest { put, ..Default::default() }.into());
     }
     let history = machine.view().store.mvcc.history.clone();
-    let slice = crate::state_machine::Compressor::new(0).compress_slice(history, u64::MAX);
+    let slice =
+        crate::state_machine::Compressor::new(0).compress_slice(history, machine.view().auth().sharing(), u64::MAX);
     let compaction = Some(pb::CompactionRequest { revision: 3, physical: false });
     machine.apply(machine.applied().next(), &pb::InternalRaftRequest { compaction, ..Default::default() }.into());
     assert_eq!(machine.view().swept_records(), 1);

@@ -1,7 +1,8 @@
 //! Encrypts what the writer writes, and retires the segments that do not match the active master key.
 //!
 //! A new master key takes effect with the next record. Plaintext resumes only in a new segment. After either change the
-//! writer rotates early, so that the next checkpoint can release all *stale* segments.
+//! writer rotates early, so that the next checkpoint can release all *stale* segments. An erasure retires segments in
+//! the same way.
 
 use std::ops::Range;
 
@@ -145,9 +146,14 @@ impl Writer {
     pub(crate) fn set_active_key(&mut self, key: Option<MasterKey>) {
         if self.sealing.active != key {
             self.sealing.active = key;
-            self.sealing.fresh_from = self.current_segment().seq + 1 + u64::from(self.next.is_cutting());
+            self.retire_segments();
             self.watermarks.is_due = true;
         }
+    }
+
+    /// Makes all existing segments stale.
+    pub(crate) fn retire_segments(&mut self) {
+        self.sealing.fresh_from = self.current_segment().seq + 1 + u64::from(self.next.is_cutting());
     }
 
     /// Generates a data key for another file of this member, unless it writes plaintext.
@@ -202,12 +208,21 @@ impl Writer {
         }
     }
 
-    /// Returns whether all WAL files match the active key. The removal of the others is not durable yet.
-    pub(crate) fn matches_active_key(&self) -> bool {
+    /// Returns whether the files of all stale segments are removed. That is not durable yet.
+    pub(crate) fn has_removed_stale(&self) -> bool {
         !self.has_stale_segments()
             && !self.watermarks.has_released()
             && !self.is_under_way(OpKind::Release)
             && !self.sealing.has_leftover
-            && self.watermarks.keys() == [self.active_key(); 3]
+    }
+
+    /// Returns whether a released segment could not be removed. It stays until the next boot.
+    pub(crate) fn has_leftover(&self) -> bool {
+        self.sealing.has_leftover
+    }
+
+    /// Returns whether all WAL files match the active key. The removal of the others is not durable yet.
+    pub(crate) fn matches_active_key(&self) -> bool {
+        self.has_removed_stale() && self.watermarks.keys() == [self.active_key(); 3]
     }
 }

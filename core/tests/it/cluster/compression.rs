@@ -101,3 +101,24 @@ fn no_client_fences_the_wal_before_version_5() {
     cluster.run_ms(500);
     assert!((0..3).all(|at| fenced_slots(&cluster, at) == 0));
 }
+
+/// Sizes are public, and must not tell whether a guess resembles a value that its writer may not read.
+#[test]
+fn with_authentication_a_value_is_compressed_only_against_those_that_its_writers_may_read() {
+    use detcd_core::proto::authpb::permission::Type::{Readwrite, Write};
+
+    let value: String = (0..2_000).map(|at| format!("{:x}", detcd_core::seed::draw_below(1, &[at], 16))).collect();
+    for (access, keys, shares) in
+        [(None, 40, true), (Some(Readwrite), 40, false), (Some(Readwrite), 1, true), (Some(Write), 1, false)]
+    {
+        let mut cluster = Cluster::new(1, |config| (config.compress_hot_bytes, config.compress_step_bytes) = (0, 1));
+        cluster.leader();
+        cluster.run_ms(1_000);
+        if let Some(access) = access {
+            users::switch_on(&mut cluster, 0);
+            users::add_app(&mut cluster, 0, access, &["k0"]);
+        }
+        (0..40).for_each(|number| drop(cluster.ask(0, put(&format!("k{}", number % keys), &value)).unwrap()));
+        assert_eq!(is_compressed(&cluster, 0), shares, "{access:?} {keys}");
+    }
+}

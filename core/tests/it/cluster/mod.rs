@@ -5,6 +5,7 @@ mod callers;
 mod compaction;
 mod compression;
 mod costs;
+mod erasure;
 mod expiry;
 mod failover;
 mod full_disks;

@@ -4,6 +4,7 @@
 use detcd_core::StreamOp;
 use detcd_core::api::Caller;
 use detcd_core::config::CLUSTER_VERSION;
+use detcd_core::proto::authpb::{Permission, permission};
 use detcd_core::types::StreamId;
 
 use super::*;
@@ -101,28 +102,70 @@ fn a_member_that_has_not_heard_of_users_opens_no_door() {
     }
 }
 
+fn watch(cluster: &mut Cluster, at: usize, stream: u64, caller: &Caller, keys: &[&'static str]) {
+    cluster.input(at, Input::Stream { stream: StreamId(stream), op: StreamOp::Open });
+    for key in keys {
+        let create = pb::WatchCreateRequest { key: (*key).into(), ..Default::default() };
+        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+        let op = StreamOp::RequestBy(caller.clone(), pb::WatchRequest { request_union });
+        cluster.input(at, Input::Stream { stream: StreamId(stream), op });
+    }
+    cluster.run_ms(200);
+}
+
+/// Adds the user and the role `app`, which have this access to these keys.
+pub(super) fn add_app(cluster: &mut Cluster, at: usize, access: permission::Type, keys: &[&'static str]) {
+    let name = || String::from("app");
+    cluster.ask(at, Request::UserAdd(pb::AuthUserAddRequest { name: name(), ..Default::default() })).unwrap();
+    cluster.ask(at, Request::RoleAdd(pb::AuthRoleAddRequest { name: name() })).unwrap();
+    cluster.ask(at, Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user: name(), role: name() })).unwrap();
+    for key in keys {
+        let perm = Some(Permission { perm_type: access.into(), key: (*key).into(), ..Default::default() });
+        cluster
+            .ask(at, Request::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name: name(), perm }))
+            .unwrap();
+    }
+}
+
 #[test]
-fn a_watcher_outlasts_its_permission_only_if_it_had_it() {
-    let watch = |cluster: &mut Cluster, at: usize, stream: u64, caller: Caller| {
-        let create = pb::watch_request::RequestUnion::CreateRequest(Default::default());
-        for op in [StreamOp::Open, StreamOp::RequestBy(caller, pb::WatchRequest { request_union: Some(create) })] {
-            cluster.input(at, Input::Stream { stream: StreamId(stream), op });
-        }
-        cluster.run_ms(200);
-    };
+fn no_anonymous_watcher_outlasts_the_start_of_authentication() {
     let mut cluster = Cluster::new(3, |_| {});
     let leader = cluster.leader();
     cluster.run_ms(1_000);
     let behind = (leader + 1) % 3;
-    watch(&mut cluster, behind, 1, Caller::Nobody);
+    watch(&mut cluster, behind, 1, &Caller::Nobody, &["a"]);
     cluster.held[behind] = true;
     switch_on(&mut cluster, leader);
-    watch(&mut cluster, behind, 2, Caller::Nobody);
-    watch(&mut cluster, behind, 3, Caller::certified("root"));
+    watch(&mut cluster, behind, 2, &Caller::Nobody, &["a"]);
+    watch(&mut cluster, behind, 3, &Caller::certified("root"), &["a"]);
+    assert_eq!(cluster.node(behind).watcher_count(), 3);
     cluster.held[behind] = false;
     cluster.release(behind, cluster.withheld[behind].len());
     cluster.run_ms(1_000);
-    assert_eq!(cluster.marks(behind, Mark::WatcherWithdrawn), 1);
+    assert_eq!(cluster.node(behind).watcher_count(), 1);
+}
+
+#[test]
+fn a_change_of_users_or_roles_ends_only_the_watchers_that_lose_their_permission() {
+    let mut cluster = Cluster::new(1, |config| config.token_ttl = Duration::from_secs(10));
+    cluster.leader();
+    switch_on(&mut cluster, 0);
+    add_app(&mut cluster, 0, permission::Type::Read, &["a", "b"]);
+    cluster.caller = Caller::certified("app");
+    cluster.ask(0, Request::Login(pb::LoginRequest { token_hash: "hash".into() })).unwrap();
+    cluster.caller = Caller::certified("root");
+    watch(&mut cluster, 0, 1, &Caller::Token("hash".into()), &["a", "b", "b"]);
+    watch(&mut cluster, 0, 2, &Caller::certified("root"), &["a"]);
+    cluster.run_ms(30_000);
+    let revoke = pb::AuthRoleRevokePermissionRequest { role: "app".into(), key: "a".into(), ..Default::default() };
+    for (change, watchers) in [
+        (Request::RoleAdd(pb::AuthRoleAddRequest { name: "other".into() }), 4),
+        (Request::RoleRevokePermission(revoke), 3),
+        (Request::UserDelete(pb::AuthUserDeleteRequest { name: "app".into() }), 1),
+    ] {
+        cluster.ask(0, change.clone()).unwrap();
+        assert_eq!(cluster.node(0).watcher_count(), watchers, "with an expired token, after {change:?}");
+    }
 }
 
 /// Contract, section 1.6: a watcher is long-lived, so an expired token must not get one from a lagging member.

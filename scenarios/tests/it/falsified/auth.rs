@@ -114,6 +114,12 @@ fn permissions(table: &mut Table) {
         response.canceled = false;
         set(&mut response.cancel_reason, String::new())
     });
+    table.requires(rule, "An open watcher is canceled, although it may read its keys.").watched(|_, _, response| {
+        only(!response.events.is_empty())?;
+        response.events.clear();
+        response.canceled = true;
+        set(&mut response.cancel_reason, Status::PermissionDenied.long_form())
+    });
 }
 
 /// Replaces the result of the only auth change that a step applies.

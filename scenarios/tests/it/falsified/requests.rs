@@ -81,7 +81,7 @@ fn local_requests(table: &mut Table) {
         .requires("1.1 Read-only transactions", "A serializable transaction has to wait.")
         .withhold(None, |call| matches!(call.request, Request::Txn(_)) && !is_linearizable(&call.request));
     table
-        .requires("1.5 Defragment", "Defragment does not return at once.")
+        .requires("1.5 Defragment", "Defragment does not return, although nothing is compacted.")
         .withhold(None, |call| matches!(call.request, Request::Defragment(_)));
 
     table.select("errors", BURSTS);

@@ -1,14 +1,14 @@
 //! Durability, recovery, encryption and archives (contract, section 7).
 
 use detcd_core::encryption::EncryptionState;
-use detcd_core::{DiskAction, Phase, Role};
+use detcd_core::{DiskAction, NodeStatus, Phase, Role};
 use detcd_sim::disk::WalRecord;
 use detcd_sim::machine::MachineId;
-use detcd_sim::observe::{ArchiveChange, IoEvent, KernelEvent, Observation, PeerFrame, RaftHeader};
+use detcd_sim::observe::{ArchiveChange, IoEvent, KernelEvent, Observation, PeerFrame, RaftHeader, StepEnd};
 
 use super::claim::{Part, Table, only, set};
 
-pub const PARTS: &[Part] = &[durability, recovery, encryption, archives];
+pub const PARTS: &[Part] = &[durability, recovery, erasure, encryption, archives];
 
 const SOLE_MEMBER: &str = r#"
 nodes = 1
@@ -16,6 +16,12 @@ phases = { faults_ms = 12000 }
 knobs = { heartbeat_interval_ms = 20, election_timeout_ms = 100, checkpoint_entries = 20 }
 workload = { ops_per_second = 20, mix = { put = 1, others = 0 } }
 faults = [{ kind = "crash", per_minute = 150, duration_ms = 50 }]
+"#;
+
+const COMPACTIONS: &str = r#"
+nodes = 1
+phases = { faults_ms = 2000 }
+workload = { ops_per_second = 50, mix = { put = 10, compact = 1, others = 0 } }
 "#;
 
 const DAMAGE: &str = r#"
@@ -106,6 +112,18 @@ fn recovery(table: &mut Table) {
         let (disk, _) = facts.last_down.get(&machine)?;
         show(Observation::Io { machine, event: IoEvent::Down { disk, status, view } })
     });
+}
+
+fn erasure(table: &mut Table) {
+    table.select("erasure", COMPACTIONS);
+    table
+        .forbids("1.5 Defragment", "A member has erased nothing of a compaction that it reports as erased.")
+        .observation(|_, what, show| {
+            let Observation::Io { machine, event: IoEvent::StepEnded(end) } = *what else { return None };
+            only(end.view.compacted() > 1)?;
+            let status = &NodeStatus { erased: end.view.compacted(), ..*end.status };
+            show(Observation::Io { machine, event: IoEvent::StepEnded(&StepEnd { status, ..*end }) })
+        });
 }
 
 fn encryption(table: &mut Table) {

@@ -3,6 +3,7 @@
 
 mod auth;
 mod cluster;
+mod erasure;
 mod followers;
 mod snapshots;
 mod store;
@@ -15,6 +16,7 @@ use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{Effect, Instant, Mark, NodeStatus, Note, Phase, Role};
 
 use self::cluster::ClusterObserver;
+use self::erasure::ErasureObserver;
 use self::followers::FollowerObserver;
 use self::snapshots::SnapshotObserver;
 use self::store::StoreObserver;
@@ -38,6 +40,7 @@ pub struct NodeObserver {
     metrics: NodeMetrics,
     heartbeat_interval: Duration,
     cluster: ClusterObserver,
+    erasure: ErasureObserver,
     followers: FollowerObserver,
     store: StoreObserver,
     snapshots: SnapshotObserver,
@@ -83,6 +86,7 @@ impl NodeObserver {
         NodeObserver {
             heartbeat_interval: config.heartbeat_interval,
             cluster: ClusterObserver::new(metrics.clone(), config.quota_bytes, DataDir::holds_member(&config.data_dir)),
+            erasure: ErasureObserver::new(host.clone(), config),
             followers: FollowerObserver::new(metrics.followers.clone(), config.slow_after),
             store: StoreObserver::new(host, metrics.clone(), config.slow_apply_after),
             snapshots: SnapshotObserver::new(metrics.clone()),
@@ -172,6 +176,7 @@ impl NodeObserver {
                 "next-step" = CHECK_DISK,
                 "found a damaged value; reads of it fail until a peer has sent it, or it is compacted"
             ),
+            Event::Erased { compacted } => self.erasure.log(*compacted),
             Event::ValuesRepaired => limited!(1, info, "no value is damaged any more"),
             Event::ShortOfMemory { is_short } => self.on_shortage(*is_short),
             Event::LearnerWithheld { learner, capacity_bytes } => {

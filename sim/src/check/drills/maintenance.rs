@@ -36,10 +36,10 @@ pub(super) fn calls(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     for place in 0..3 {
         let began = cluster.now();
         ensure!(call!(cluster, place, Hash(pb::HashRequest {})).hash == hash, "the members differ in Hash");
-        call!(cluster, place, Defragment(pb::DefragmentRequest {}));
         let status = call!(cluster, place, Status(pb::StatusRequest {}));
         ensure!(status.leader == leader && status.errors.is_empty(), "a healthy member has the status {status:?}");
-        ensure!(cluster.now() == began, "Hash, Defragment or Status does not return at once");
+        ensure!(cluster.now() == began, "Hash or Status does not return at once");
+        call!(cluster, place, Defragment(pb::DefragmentRequest {}));
         let list = call!(cluster, place, MemberList(pb::MemberListRequest { linearizable: place == 0 })).members;
         ensure!(list == members, "the members are listed as {list:?}");
     }

@@ -11,7 +11,8 @@
 //!   request and an unavailable member cause for any caller, which `serializability` and `errors` judge.
 //! * An auth error requires an epoch in which the caller had to be rejected with exactly that error.
 //! * A watcher is checked in the same way when it is created, and only receives events for keys that its caller could
-//!   read then. It receives nothing written after a change that revoked its permission before it was requested.
+//!   read then. It receives no event unless its user may read its range in an epoch that has the event, and is canceled
+//!   only if the user may not. It receives nothing written after a change that ended its token before it was requested.
 //! * A token stands for the user that the receiving member resolved it to, at that member's auth revision.
 //! * Auth changes and lease revocations have the result that the model predicts, and members have the model's auth
 //!   revision.
@@ -99,6 +100,8 @@ struct Watcher {
     begun: Option<usize>,
     /// The epoch that allowed it.
     allowed_in: Option<usize>,
+    /// What its member may have resolved the caller to, each with the epoch.
+    owners: Vec<(usize, Caller)>,
 }
 
 /// Checks the authorization of requests against a reference model.
@@ -327,8 +330,40 @@ impl PermissionsCheck {
         Err(if let Caller::Token(hash) = caller { finding.about(Subject::Token(hash.clone())) } else { finding })
     }
 
+    /// Checks a response to a watcher that exists against the permissions of its user.
+    fn check_open_watcher(&mut self, id: WatcherId, response: &WatchResponse) -> Result<(), Finding> {
+        let Some(Watcher { need, caller, owners, .. }) = self.watchers.get(&id) else { return Ok(()) };
+        let sent_at = response.header.unwrap_or_default().revision;
+        let may_be = |is_kept: bool, revisions: RangeInclusive<Revision>| {
+            owners.iter().any(|(first, owner)| {
+                let mut epochs = self.epochs_with(*first, &revisions);
+                epochs.any(|epoch| self.epochs[epoch].model.keeps_watcher(owner, need) == is_kept)
+            })
+        };
+        if refusal_in(response).is_some() && !may_be(false, 0..=sent_at) {
+            return Err(finding!("watcher {} of {} was canceled at revision {sent_at}", id.0, who(caller))
+                .but(Source::Model, "may read its keys")
+                .about(id));
+        }
+        let Some(newest) = response.events.last().and_then(|event| event.kv.as_ref()) else { return Ok(()) };
+        if may_be(true, newest.mod_revision..=Revision::MAX) {
+            return Ok(());
+        }
+        if self.config.simulation.has_previous_release {
+            self.token_uses.excuses.count(Excuse::WatcherOfPreviousRelease);
+            return Ok(());
+        }
+        Err(finding!("watcher {} of {} got revision {}", id.0, who(caller), newest.mod_revision)
+            .but(Source::Model, "had lost its permission before")
+            .about(id)
+            .about_revision(newest.mod_revision))
+    }
+
     fn received(&mut self, id: WatcherId, response: &WatchResponse) -> Result<(), Finding> {
-        let Some(Watcher { need, caller, begun, allowed_in }) = self.watchers.get(&id) else { return Ok(()) };
+        if !response.created {
+            self.check_open_watcher(id, response)?;
+        }
+        let Some(Watcher { need, caller, begun, allowed_in, .. }) = self.watchers.get(&id) else { return Ok(()) };
         let verdict =
             |epoch: usize, need: Need| self.epochs[epoch].model.verdict(caller, &[need], &|_| Vec::new()).err();
         for kv in response.events.iter().flat_map(|event| &event.kv) {
@@ -345,7 +380,11 @@ impl PermissionsCheck {
         }
         let newest = response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).max();
         if let Some(begun) = begun.filter(|begun| newest > Some(self.epochs[*begun].revision)) {
-            if (begun..self.epochs.len()).all(|epoch| verdict(epoch, need.clone()).is_some()) {
+            // A JWT that another user's change has made stale still names its user.
+            let is_forbidden = |epoch: usize| {
+                verdict(epoch, need.clone()).is_some() && !self.epochs[epoch].model.keeps_watcher(caller, need)
+            };
+            if (begun..self.epochs.len()).all(is_forbidden) {
                 let (who, index) = (who(caller), self.epochs[begun].index);
                 return Err(finding!(
                     "watcher {} of {who} goes on, though asked for after entry {index} forbade it",
@@ -369,7 +408,13 @@ impl PermissionsCheck {
                 .but(Source::Model, format!("had to be {wanted}"))
                 .about(id));
         }
-        self.watchers.entry(id).and_modify(|watcher| watcher.allowed_in = found);
+        let allowing = epochs.filter(|epoch| verdict(*epoch, need.clone()).is_none());
+        let mut owners = Vec::from_iter(allowing.map(|epoch| (epoch, self.epochs[epoch].model.identify(caller))));
+        owners.dedup_by(|later, earlier| later.1 == earlier.1);
+        self.watchers.entry(id).and_modify(|watcher| {
+            watcher.allowed_in = found;
+            watcher.owners = owners;
+        });
         Ok(())
     }
 
@@ -388,10 +433,9 @@ impl PermissionsCheck {
             }
             HistoryEvent::WatchOpen { watcher, request, .. } => {
                 let need = Need::Keys(READ, request.key.clone(), request.range_end.clone());
-                self.watchers.insert(
-                    *watcher,
-                    Watcher { need, caller: Caller::Nobody, begun: Some(self.last_edit()), allowed_in: None },
-                );
+                let begun = Some(self.last_edit());
+                let opened = Watcher { need, caller: Caller::Nobody, begun, allowed_in: None, owners: Vec::new() };
+                self.watchers.insert(*watcher, opened);
             }
             HistoryEvent::WatchReceive { watcher, response } => return self.received(*watcher, response),
             HistoryEvent::WatchEnd { watcher } => drop(self.watchers.remove(watcher)),
@@ -468,10 +512,10 @@ fn is_of_admission(status: Status) -> bool {
 
 /// Returns whether `request` is authorized in the step that answers it, and not earlier or by the leader.
 fn is_authorized_last(request: &Request) -> bool {
-    use Request::{Compact, Downgrade, HashKv, LeaseKeepAlive, LeaseTimeToLive, MoveLeader};
+    use Request::{Compact, Defragment, Downgrade, HashKv, LeaseKeepAlive, LeaseTimeToLive, MoveLeader};
     use Request::{MemberAdd, MemberPromote, MemberRemove, MemberUpdate};
     !matches!(request, Compact(_) | Downgrade(_) | HashKv(_) | LeaseKeepAlive(_) | LeaseTimeToLive(_) | MoveLeader(_))
-        && !matches!(request, MemberAdd(_) | MemberPromote(_) | MemberRemove(_) | MemberUpdate(_))
+        && !matches!(request, Defragment(_) | MemberAdd(_) | MemberPromote(_) | MemberRemove(_) | MemberUpdate(_))
 }
 
 fn is_answered_alone(request: &Request) -> bool {
@@ -479,7 +523,7 @@ fn is_answered_alone(request: &Request) -> bool {
         Request::Range(_) | Request::Txn(_) => !is_linearizable(request),
         Request::MemberList(list) => !list.linearizable,
         Request::LeaseLeases(_) | Request::Hash(_) | Request::HashKv(_) | Request::Status(_) => true,
-        Request::Defragment(_) | Request::Downgrade(_) | Request::MoveLeader(_) => true,
+        Request::Downgrade(_) | Request::MoveLeader(_) => true,
         _ => false,
     }
 }

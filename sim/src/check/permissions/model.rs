@@ -142,6 +142,18 @@ impl Model {
         })
     }
 
+    /// Returns whether a watcher with this `need` stays open. Its `owner` is the caller as it was resolved then.
+    pub fn keeps_watcher(&self, owner: &Caller, need: &Need) -> bool {
+        match owner {
+            _ if !self.is_enabled => true,
+            Caller::User { name, auth_revision } => {
+                self.users.get(&**name).is_some_and(|user| user.since <= *auth_revision)
+                    && self.verdict(&Caller::certified(name), std::slice::from_ref(need), &|_| Vec::new()).is_ok()
+            }
+            other => *other == Caller::Member,
+        }
+    }
+
     /// Returns whether the user's roles grant the permission `kind` on the whole range. It tests only the range's first
     /// key and the key just after each granted range, since any gap starts at one of those.
     fn covers(&self, user: &User, kind: i32, key: &Bytes, end: &[u8]) -> bool {

@@ -178,7 +178,7 @@ fn a_watcher_is_created_if_and_only_if_all_its_keys_may_be_read() {
 }
 
 #[test]
-fn a_watcher_outlasts_a_revocation_only_if_it_was_asked_for_before() {
+fn a_watcher_does_not_outlast_a_revocation() {
     for is_before in [true, false] {
         let (mut checker, watcher) = (checker(), WatcherId(1));
         let request = pb::WatchCreateRequest { key: "c".into(), ..Default::default() };
@@ -191,6 +191,9 @@ fn a_watcher_outlasts_a_revocation_only_if_it_was_asked_for_before() {
         checker.received(watcher, &created).expect("its member may lag");
         let kv = Some(KeyValue { key: "c".into(), mod_revision: 2, ..Default::default() });
         let events = vec![detcd_core::proto::mvccpb::Event { kv, ..Default::default() }];
-        assert_eq!(checker.received(watcher, &WatchResponse { events, ..Default::default() }).is_ok(), is_before);
+        assert!(checker.received(watcher, &WatchResponse { events, ..Default::default() }).is_err());
+        let reason = Status::PermissionDenied.long_form();
+        let canceled = WatchResponse { created: false, canceled: true, cancel_reason: reason, ..created };
+        assert_eq!(checker.received(watcher, &canceled), Ok(()));
     }
 }

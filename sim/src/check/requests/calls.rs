@@ -1,7 +1,8 @@
 //! The rules of `requests` for deadlines, timeout errors and readiness (contract, sections 1, 2 and 4).
 //!
 //! * A call is answered once, by its deadline, and does not time out before it. A physical compaction is answered once
-//!   its records are removed instead, and HashKV may wait while the member's driver computes a hash.
+//!   its records are removed instead, and Defragment once they are erased. HashKV may wait while the member's driver
+//!   computes a hash.
 //! * A timeout names a leader change or a lost connection if, and only if, the member has seen one.
 //! * A restarted member serves no read or watch before it has caught up. It is ready as soon as it has, and is bound.
 //! * A ready member answers a local request in the step in which it arrives.
@@ -46,6 +47,7 @@ pub(super) struct Call {
     /// The revision of a physical compaction.
     sweeps: Option<Revision>,
     is_hash: bool,
+    is_defragment: bool,
     is_transfer: bool,
     /// Whether it is a put that returns the previous value.
     returns_previous: bool,
@@ -71,7 +73,7 @@ impl Call {
             Readiness::CatchingUp
         };
         let (path, needs) = match request {
-            Request::Status(_) | Request::Defragment(_) => (Path::Local, Readiness::CatchingUp),
+            Request::Status(_) => (Path::Local, Readiness::CatchingUp),
             Request::MemberList(list) => (read(!list.linearizable).0, Readiness::Ready),
             Request::Range(range) => read(range.serializable),
             Request::Txn(txn) if validate::is_read_only(txn) => read(validate::is_serializable(txn)),
@@ -100,6 +102,7 @@ impl Call {
             deadline: deadline.min(now + REQUEST_TIMEOUT_BASE + 2 * config.election_timeout),
             sweeps: if let Request::Compact(it) = request { it.physical.then_some(it.revision) } else { None },
             is_hash: matches!(request, Request::HashKv(_)),
+            is_defragment: matches!(request, Request::Defragment(_)),
             is_transfer: matches!(request, Request::MoveLeader(_)),
             returns_previous: matches!(request, Request::Put(put) if put.prev_kv),
             needs,
@@ -195,8 +198,10 @@ impl Calls {
     }
 
     /// Returns whether a call waits for work that has no deadline.
-    fn may_outlast(&self, call: &Call, view: &StoreView) -> bool {
-        call.is_hash && self.hashes > 0 || call.sweeps.is_some_and(|it| it <= view.compacted() && view.is_sweeping())
+    fn may_outlast(&self, call: &Call, status: &NodeStatus, view: &StoreView) -> bool {
+        call.is_hash && self.hashes > 0
+            || call.is_defragment && status.erased < view.compacted()
+            || call.sweeps.is_some_and(|it| it <= view.compacted() && view.is_sweeping())
     }
 
     pub fn check(&mut self, step: &Step<'_>, view: &StoreView, excuses: &mut Excuses) -> Result<(), Finding> {
@@ -217,9 +222,9 @@ impl Calls {
             excuses.add(Excuse::RequestDuringTransition, self.pending.len() as u64);
         }
         let is_near = |(deadline, _): &&(Instant, CallId)| *deadline <= step.now.max(step.wakeup);
+        let is_bound = |(_, id): &&(Instant, CallId)| !self.may_outlast(&self.pending[id], step.status, view);
         if self.deadlines.first().is_some_and(|first| is_near(&first))
-            && let Some((deadline, id)) =
-                self.deadlines.iter().take_while(is_near).find(|(_, id)| !self.may_outlast(&self.pending[id], view))
+            && let Some((deadline, id)) = self.deadlines.iter().take_while(is_near).find(is_bound)
         {
             if *deadline <= step.now {
                 return Err(finding!("leaves {} pending after its deadline", self.pending[id].describe()).about(id));

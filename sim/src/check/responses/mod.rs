@@ -37,7 +37,7 @@ use super::{
 };
 use crate::machine::PerMachine;
 use crate::observe::{KernelEvent, Observation, Observed, StepInput, StepOutput};
-use crate::sorted::SortedMap;
+use crate::sorted::{SortedMap, SortedSet};
 
 const NAME: &str = "responses";
 
@@ -62,6 +62,8 @@ struct Member {
     limited: SortedMap<CallId, Limited>,
     /// The first watchers of each stream, as ranges with their callers.
     watchers: SortedMap<StreamId, Vec<(Caller, pb::RangeRequest)>>,
+    /// The streams of which a change of users or tokens has denied a watcher. The member may end them in a later step.
+    revoked: SortedSet<StreamId>,
     is_asked_to_stop: bool,
     /// An upper bound on the requests behind which a watch request would wait: those that arrived while the member
     /// was catching up or releasing them, less the slice that each later step releases.
@@ -116,7 +118,9 @@ impl Member {
             }
             Input::Cancel { call } => _ = (self.calls.remove(call), self.limited.remove(call)),
             Input::Stop => self.is_asked_to_stop = true,
-            Input::Stream { stream, op: StreamOp::Close } => _ = self.watchers.remove(stream),
+            Input::Stream { stream, op: StreamOp::Close } => {
+                _ = (self.watchers.remove(stream), self.revoked.remove(stream))
+            }
             Input::Stream { stream, op: StreamOp::Request(it) } => self.record_watcher(*stream, &Caller::Nobody, it),
             Input::Stream { stream, op: StreamOp::RequestBy(caller, it) } => self.record_watcher(*stream, caller, it),
             _ => {}
@@ -130,6 +134,20 @@ impl Member {
         if watchers.len() < MANY_WATCHERS {
             let range = pb::RangeRequest { key, range_end: create.range_end.clone(), ..Default::default() };
             watchers.push((caller.clone(), range));
+        }
+    }
+
+    fn record_revocations(&mut self, output: &StepOutput<'_>) {
+        let may_revoke = |note: &&Note| matches!(note, Note::Judged { refusal: None, .. } | Note::Installed { .. });
+        let changes = output.out.notes.iter().filter(may_revoke).count();
+        let is_denied = |(caller, range): &(Caller, pb::RangeRequest)| {
+            output.view.permits(caller, &Request::Range(range.clone())).is_err()
+        };
+        for (stream, watchers) in self.watchers.iter().filter(|_| changes > 0) {
+            // A later change may have restored the permission.
+            if changes > 1 || watchers.len() == MANY_WATCHERS || watchers.iter().any(is_denied) {
+                self.revoked.insert(*stream);
+            }
         }
     }
 
@@ -153,6 +171,7 @@ impl Member {
                 excuses.count_if(std::mem::take(&mut call.reaches_quota), Excuse::QuotaWhileShrinking);
             }
         }
+        self.record_revocations(output);
         let may_overflow = self.deferred_max > config.calls_waiting_max;
         if member.status_before.readiness != Readiness::CatchingUp {
             let released = if output.wakeup > output.now { usize::MAX } else { config.released_per_step.max(1) };
@@ -183,8 +202,8 @@ impl Member {
             }
             Effect::EndStream { stream, status } => {
                 excuses.count_if(*status == Status::Timeout, Excuse::StreamEnds);
-                let watchers = self.watchers.remove(stream).unwrap_or_default();
-                check_stream_end(member, output, *status, &watchers, may_overflow)
+                self.watchers.remove(stream);
+                check_stream_end(member, *status, self.revoked.remove(stream), may_overflow)
             }
             _ => Ok(()),
         })
@@ -270,17 +289,7 @@ fn check_origin(
     Ok(())
 }
 
-fn check_stream_end(
-    member: &MemberModel,
-    output: &StepOutput<'_>,
-    status: Status,
-    watchers: &[(Caller, pb::RangeRequest)],
-    may_overflow: bool,
-) -> Result<(), Finding> {
-    let is_denied = |(caller, range): &(Caller, pb::RangeRequest)| {
-        output.view.permits(caller, &Request::Range(range.clone())).is_err()
-    };
-    let may_revoke = |note: &&Note| matches!(note, Note::Judged { refusal: None, .. } | Note::Installed { .. });
+fn check_stream_end(member: &MemberModel, status: Status, is_revoked: bool, may_overflow: bool) -> Result<(), Finding> {
     let has_cause = match status {
         Status::Stopped => true,
         Status::NotForLearner => {
@@ -288,12 +297,7 @@ fn check_stream_end(
         }
         // Requests wait until the member has caught up, and only so many may.
         Status::TooManyRequests => may_overflow,
-        Status::Timeout => match output.out.notes.iter().filter(may_revoke).count() {
-            0 => false,
-            1 => watchers.len() == MANY_WATCHERS || watchers.iter().any(is_denied),
-            // A later change may have restored the permission.
-            _ => !watchers.is_empty(),
-        },
+        Status::Timeout => is_revoked,
         _ => false,
     };
     if has_cause { Ok(()) } else { Err(finding!("ends a watch stream with \"{status}\", which nothing explains")) }

@@ -2,7 +2,7 @@
 //!
 //! One is due when the cluster version has risen, or when the log since the last one is long enough and has grown by
 //! the configured share of the state, which is staggered by member ID. A full disk justifies earlier ones, and a change
-//! of the encryption key one. So do the space that it frees and damage, in a store with value files.
+//! of the encryption key or an erasure one. So do the space that it frees and damage, in a store with value files.
 
 use detcd_core::encryption::{EncryptionState, EncryptionStatus, Keyring};
 use detcd_core::snapshot::{CheckpointLoader, SnapshotLoader, parse_checkpoint_name};
@@ -67,6 +67,8 @@ pub(super) struct Checkpoints {
     encryption: EncryptionStatus,
     /// Whether the current key change may still take a checkpoint.
     may_rewrite: bool,
+    /// Whether an erasure may still take one.
+    pub(super) may_erase: bool,
 }
 
 impl Checkpoints {
@@ -107,7 +109,11 @@ impl Checkpoints {
         let is_repeated = self.writing.replace((State::of(view), self.log_bytes)).is_some();
         match self.progress(config, view) {
             Some((false, since))
-                if !is_excused && !is_repeated && !self.is_first && !std::mem::take(&mut self.may_rewrite) =>
+                if !is_excused
+                    && !is_repeated
+                    && !self.is_first
+                    && !std::mem::take(&mut self.may_erase)
+                    && !std::mem::take(&mut self.may_rewrite) =>
             {
                 Err(finding!("begins a checkpoint that is not due, {since}").about_file(".ckpt"))
             }

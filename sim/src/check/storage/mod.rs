@@ -200,6 +200,7 @@ impl Running {
                 self.checkpoints.begun(&self.config, step.view, is_excused)?;
             }
             Note::Mark(text) if text == Mark::CheckpointDurable.text() => self.checkpoints.durable(step.disk)?,
+            Note::Mark(text) if text == Mark::ErasureRewrites.text() => self.checkpoints.may_erase = true,
             Note::Mark(text) if text == Mark::RemovedMemberStays.text() => self.is_removed = true,
             _ => {}
         }

@@ -16,7 +16,7 @@
 //!   the key did not exist, and may be absent if a compaction may have removed it.
 //! * The server cancels a watcher only with the revision of a compaction that may have happened and that is newer than
 //!   the next revision that the watcher needed; or in the `created` response, for an empty range or a negative start
-//!   revision. No response follows a cancellation.
+//!   revision. `permissions` judges a cancellation for a missing permission. No response follows a cancellation.
 //! * After the faults have ended, an open watcher must have received all events that are older than
 //!   [`CheckConfig::settle`]. For this the kernel ends every watcher whose stream broke (`WatchEnd`), and gives
 //!   flow-control credit to those that stay open.

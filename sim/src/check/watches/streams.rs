@@ -28,6 +28,7 @@ use prost::Message;
 
 use super::watcher::{NO_WATCH_ID, mod_revision, watched_range};
 use crate::check::model::KeyRange;
+use crate::check::permissions::refusal_in;
 use crate::check::{Finding, Source, Topic};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, StepEnd};
@@ -110,8 +111,8 @@ struct Stream {
     behind_since: Option<Instant>,
     unanswered: VecDeque<Request>,
     watchers: SortedMap<i64, Watcher>,
-    /// The watchers that a compaction ended. A request to cancel one of them is still answered.
-    compacted: SortedSet<i64>,
+    /// The watchers that the member has ended. A request to cancel one of them is still answered.
+    ended: SortedSet<i64>,
     next_id: i64,
     /// The progress requests without a response. One response may answer several.
     progress_requests: u64,
@@ -296,10 +297,9 @@ impl Stream {
 
     /// Removes the oldest request that must be answered. A request to cancel an unknown watcher is not.
     fn next_request(&mut self) -> Option<Request> {
-        let (watchers, compacted) = (&self.watchers, &self.compacted);
         std::iter::from_fn(|| self.unanswered.pop_front()).find(|request| match request {
             Request::Create(..) => true,
-            Request::Cancel(id) => watchers.contains_key(id) || compacted.contains(id),
+            Request::Cancel(id) => self.watchers.contains_key(id) || self.ended.contains(id),
         })
     }
 
@@ -311,11 +311,15 @@ impl Stream {
         }
         if head.canceled {
             let is_valid = if head.compact_revision > 0 {
-                self.compacted.insert(id);
+                self.ended.insert(id);
                 revision == 0 && self.watchers.contains_key(&id)
+            } else if refusal_in(head).is_some() {
+                // `permissions` judges the reason.
+                self.ended.insert(id);
+                self.watchers.contains_key(&id)
             } else {
                 let is_requested = matches!(self.next_request(), Some(Request::Cancel(asked)) if asked == id);
-                self.compacted.remove(&id);
+                self.ended.remove(&id);
                 is_requested
             };
             self.watchers.remove(&id);
@@ -385,7 +389,7 @@ impl Stream {
                 tick_by: None,
             };
             self.watchers.insert(id, watcher);
-            self.compacted.remove(&id);
+            self.ended.remove(&id);
         }
         Ok(())
     }

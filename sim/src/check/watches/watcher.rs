@@ -201,6 +201,9 @@ impl Watcher {
             return Err("it was canceled with events".into());
         }
         let revision = response.compact_revision;
+        if revision == 0 && reference.has_users && crate::check::permissions::refusal_in(response).is_some() {
+            return Ok(());
+        }
         if revision == 0 {
             return Err(finding!("it was canceled for no reason (\"{}\")", response.cancel_reason));
         }

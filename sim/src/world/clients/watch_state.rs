@@ -237,7 +237,7 @@ impl Session {
         if response.created || self.canceling.is_empty() || id != NO_WATCH_ID && !self.canceling.contains(&id) {
             return false;
         }
-        if response.canceled && response.compact_revision == 0 {
+        if response.canceled && response.compact_revision == 0 && response.cancel_reason.is_empty() {
             self.canceling.retain(|other| *other != id);
         }
         true

@@ -278,7 +278,7 @@ impl Environment for Process {
         copy!(apply_slice_keys index_width apply_step_bytes checkpoint_read_bytes leases_per_step released_per_step);
         copy!(checkpoint_stagger_percent watch_window_bytes);
         copy!(value_budget_bytes value_file_value_bytes_min value_file_bytes value_scrub_bytes_per_s);
-        copy!(value_file_grace_ms);
+        copy!(value_file_grace_ms erasure_delay_ms);
         // A server has jobs unless its memory limit is small.
         let has_jobs = self.world.settings.load.is_some() || permille(nth(self.world.settings.draw, 77), 750);
         config.background_threads = planned.background_threads.max(has_jobs.into());

@@ -48,3 +48,23 @@ fn the_first_member_restores_at_its_first_start_only_and_the_others_join_it() {
     cluster.start_all().expect("it restarts");
     assert_eq!(keys(&cluster), later);
 }
+
+#[test]
+fn defragment_erases_a_compacted_value_from_the_copy_and_names_what_it_leaves() {
+    let options = ClusterOptions { flags: vec!["--snap-db-interval=1h".into()], ..sole(&launch::detcd()) };
+    let mut cluster = Cluster::start(&options).expect("it comes up");
+    let dir = cluster.members()[0].data_dir();
+    let has_secret = |path: &str| crate::security::encryption::contains(&dir.join(path), "a-deleted-secret");
+    with_client(&cluster, async |client| client.put("k", "a-deleted-secret", None).await.expect("it writes"));
+    cluster.terminate(0).expect("it stops");
+    std::fs::create_dir(dir.join("member/snap/lost-1")).expect("a directory");
+    cluster.start_all().expect("it restarts");
+    assert!(has_secret("member/snap/db") && has_secret("member/wal"));
+    with_client(&cluster, async |client| {
+        let deleted = client.delete("k", None).await.expect("it deletes");
+        client.compact(deleted.header().expect("a header").revision(), None).await.expect("it compacts");
+        client.defragment().await.expect("it erases");
+    });
+    assert!(!has_secret("") && dir.join("member/snap/db").exists());
+    wait_for("the warning", || cluster.members()[0].log().contains("member/snap/lost-1"));
+}

@@ -1,8 +1,9 @@
 //! Reads whole value files, to copy what is still in use out of them, or only to verify them.
 //!
 //! The history counts the garbage of each file exactly. A file is collected once it is mostly garbage, and earlier if
-//! the garbage in all files would cost too much disk space. So is one that has another master key, or was damaged.
-//! The scrub finds damage in time for a repair, because neither a restart nor a hash reads a value.
+//! the garbage in all files would cost too much disk space. So is one that has another master key or was damaged, and
+//! during an erasure any file with garbage. The scrub finds damage in time for a repair, because neither a restart
+//! nor a hash reads a value.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -55,6 +56,8 @@ pub(crate) struct Collection {
     pub(crate) damaged: BTreeSet<u64>,
     /// The applied index at which the last of them was found.
     pub(crate) damage_found_at: LogIndex,
+    /// The files up to this number must not keep any garbage.
+    pub(crate) erased_until: u64,
     /// The last file that the scrub has read, and when it may read the next one.
     scrubbed: Option<u64>,
     scrub_at: Instant,
@@ -217,6 +220,7 @@ impl Store {
         let must_go = |used: &FileUse| {
             used.file.master_key() != log.writer.active_key()
                 || self.values.collection.damaged.contains(&used.file.number)
+                || used.file.number <= self.values.collection.erased_until && used.garbage_bytes() > 0
         };
         // During a sweep, a file may be on its way to having no survivors at all.
         let is_worthwhile = |used: &FileUse| {

@@ -69,7 +69,7 @@ impl Repair {
         record.location().is_some_and(|location| self.damaged.contains(&(location.file.number, record.at())))
     }
 
-    pub(super) fn has_damage_in(&self, file: u64) -> bool {
+    pub(crate) fn has_damage_in(&self, file: u64) -> bool {
         self.damaged.range((file, Position::default())..).next().is_some_and(|(number, _)| *number == file)
     }
 

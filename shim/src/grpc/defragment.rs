@@ -1,0 +1,33 @@
+//! `Defragment`: the node erases compacted values from its files, and then the copy at `member/snap/db` is replaced.
+
+use std::sync::Arc;
+
+use detcd_core::api::{Request, Response};
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_wire::grpc::Status;
+use tokio::sync::oneshot;
+
+use super::status::to_grpc;
+use super::{CallMetadata, Services};
+
+impl Services {
+    /// Implements `Maintenance.Defragment`.
+    pub(super) async fn defragment(
+        self: Arc<Self>,
+        metadata: CallMetadata,
+        request: pb::DefragmentRequest,
+    ) -> Result<pb::DefragmentResponse, Status> {
+        self.admit(&metadata).await?;
+        let Response::Defragment(response) =
+            self.call(&metadata, Request::Defragment(request)).await.map_err(to_grpc)?
+        else {
+            unreachable!("an answer has the name of its request")
+        };
+        if let Some(copier) = self.calls.published().copy_requests.get() {
+            let (request, copied) = oneshot::channel();
+            drop(copier.send(request));
+            copied.await.map_err(|_| Status::new(detcd_wire::grpc::Code::Internal, "cannot replace member/snap/db"))?;
+        }
+        Ok(response)
+    }
+}
