@@ -1,9 +1,11 @@
 //! The `detcd` binary. It runs one cluster member with etcd's flags, or one of the subcommands.
 
 use std::io::{self, Write as _};
+use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 
 use detcd::config::Config;
+use detcd::config::secret_arguments::{self, Hidden};
 use detcd::config::urls::redact;
 use detcd::flags::{self, Command, FlagValues};
 use detcd::gateway::Gateway;
@@ -21,7 +23,11 @@ fn main() -> ExitCode {
     let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
     let environment = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
-    match flags::parse(arguments, environment) {
+    let command = flags::parse(arguments, environment);
+    if let (Ok(_), Some(hidden)) = (&command, secret_arguments::hide(std::env::args_os().skip(1))) {
+        return fail(&format!("cannot hide a password from the process list: {}", start_again(hidden)), EXIT_FAILED);
+    }
+    match command {
         Ok(Command::Run(given)) => match process::configure(given) {
             Ok((config, given)) => run(config, &given),
             Err((status, why)) => reject_flags(&why, status),
@@ -58,6 +64,14 @@ fn main() -> ExitCode {
         Err(error) if subcommand().is_some() => fail(&error, error.exit_status()),
         Err(error) => reject_flags(&error, error.exit_status()),
     }
+}
+
+/// Replaces this process by one with the `hidden` command line. Returns only on failure.
+fn start_again(hidden: Hidden) -> io::Error {
+    let name = std::env::args_os().next().unwrap_or_default();
+    let exec =
+        |program| std::process::Command::new(program).arg0(name).args(hidden.arguments).envs(hidden.variables).exec();
+    std::env::current_exe().map_or_else(|error| error, exec)
 }
 
 /// Prints `text` to stdout and returns success. Write errors, such as a closed pipe, are ignored.

@@ -60,7 +60,7 @@ auth:
   # Enables authentication before any client is served. This Secret has the passwords, under "root" and each user's name.
   secret: ""
   # Such as [{name: app, readwrite: [/app/], read: [/shared/]}]. The lists are key prefixes. A user who is dropped
-  # from this list is not deleted.
+  # from this list is deleted.
   users: []
 
 encryption:
@@ -99,8 +99,8 @@ monitoring:
   labels: {}
 
 networkPolicy:
-  # Lets only the members reach the peer port.
-  enabled: false
+  # Lets only the members reach the peer port. "auto" does so if clients need credentials and the peers have no TLS.
+  enabled: auto
   # Who may reach the client port and the metrics port, as in a NetworkPolicy's `from`. Empty lists allow everyone.
   clientsFrom: []
   metricsFrom: []

@@ -93,3 +93,19 @@ def test_the_temporary_directory_is_on_a_writable_volume():
     container = pod(ALL)["containers"][0]
     directory = next(one["value"] for one in container["env"] if one["name"] == "TMPDIR")
     assert {"name": "data", "mountPath": directory} in container["volumeMounts"]
+
+
+@pytest.mark.parametrize(
+    ("values", "has_policy"),
+    [
+        ("", False),
+        ("auth.secret=s", True),
+        ("auth.secret=s,networkPolicy=null", True),
+        ("auth.secret=s,networkPolicy.enabled=false", False),
+        ("auth.secret=s,tls.peerSecret=p", False),
+        ("tls.clientSecret=c", True),
+        ("tls.clientSecret=c,tls.clientCertAuth=false", False),
+    ],
+)
+def test_the_peer_port_is_closed_if_it_would_ask_for_less_than_the_client_port(values, has_policy):
+    assert any(one["kind"] == "NetworkPolicy" for one in render(values)) == has_policy

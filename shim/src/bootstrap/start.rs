@@ -266,7 +266,8 @@ impl Start {
         let mut refusals = Vec::new();
         for (url, answer) in urls.iter().zip(answers) {
             if answer.report().zip(chosen).is_some_and(|(report, chosen)| !report.is_apart_from(chosen)) {
-                match request_addition(&self.dialer, url, list(self.config.advertised_peer_urls())).await {
+                match request_addition(&self.dialer, &self.config, url, list(self.config.advertised_peer_urls())).await
+                {
                     Ok(()) => return Ok(()),
                     Err(error) => refusals.push(format!("{url}: {error}")),
                 }

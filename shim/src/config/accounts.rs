@@ -19,6 +19,15 @@ pub struct AccountsConfig {
     users: Option<PathBuf>,
 }
 
+/// The contents of the files at one time.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Declared {
+    /// Each account with its password. Root is the last.
+    pub accounts: Vec<(Result<String, String>, Account)>,
+    /// Whether there is a users file, or why it cannot be read.
+    pub list: Result<bool, String>,
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct UsersFile {
@@ -43,8 +52,16 @@ impl AccountsConfig {
         }
     }
 
+    /// Reads all files.
+    pub(crate) fn read(&self) -> Declared {
+        let users = self.read_users();
+        let accounts = users.iter().flatten().cloned().chain([Account::root()]);
+        let with_password = |account: Account| (read_password(&self.passwords.join(&account.name)), account);
+        Declared { accounts: accounts.map(with_password).collect(), list: users.map(|_| self.users.is_some()) }
+    }
+
     /// Reads the users other than root.
-    pub(crate) fn read_users(&self) -> Result<Vec<Account>, String> {
+    fn read_users(&self) -> Result<Vec<Account>, String> {
         let Some(path) = &self.users else { return Ok(Vec::new()) };
         let users = fs().read(path).map_err(|error| error.to_string()).and_then(|bytes| parse(&bytes));
         users.map_err(|why| format!("--auth-users-file: {}: {why}", path.display()))

@@ -118,7 +118,7 @@ flags! {
          member in --initial-cluster, and a quorum of the others";
     "auto-join", "false",
         "Add this member to its cluster if it is new or was removed. It asks the members in --initial-cluster, which \
-         need not list it. Those members also need this flag, which lets any peer add a member";
+         need not list it. Those members also need this flag, and ask for as much proof as they ask of a client";
     "statefulset", "",
         "NAMESPACE/NAME of the Kubernetes StatefulSet whose replicas set the cluster's size. Bootstrap waits for all \
          its pods, and the leader removes the members of surplus pods. Requires --auto-join";
@@ -156,8 +156,7 @@ flags! {
     "watch-progress-notify-interval", "10m", "Interval between progress notifications to watchers that request them";
     "enable-grpc-gateway", "true", "Enable the JSON-over-HTTP gateway to the gRPC API";
     "enable-console", "false",
-        "Serve the web console at /console/ on the client URLs, and collect its statistics from startup. Web pages of \
-         other origins can then call the client port only if --cors names them";
+        "Serve the web console at /console/ on the client URLs, and collect its statistics from startup";
 
     "auto-compaction-mode", "periodic",
         "How to interpret --auto-compaction-retention: 'periodic' (by time) or 'revision' (by number of revisions)";
@@ -195,7 +194,9 @@ flags! {
     "auto-tls", "false",
         "Use a generated self-signed certificate for client TLS. This encrypts traffic but does not authenticate the \
          server";
-    "cors", "*", "Comma-separated list of origins (http://host:port) allowed by CORS. '*' allows all";
+    "cors", "",
+        "Comma-separated list of origins (http://host:port) whose web pages may call the client port. '*' allows all, \
+         except with --enable-console";
     "host-whitelist", "*",
         "Comma-separated list of host names accepted in the Host header of HTTP requests without TLS. '*' allows all";
 
@@ -233,7 +234,9 @@ flags! {
     "auth-passwords-dir", "",
         "Directory with a password file for root and each user in --auth-users-file. The member enables \
          authentication, and serves no client while authentication is off";
-    "auth-users-file", "", "YAML file that declares users and their key prefixes. Requires --auth-passwords-dir";
+    "auth-users-file", "",
+        "YAML file that declares users and their key prefixes. A user that is removed from it is deleted. Requires \
+         --auth-passwords-dir";
     "bcrypt-cost", "10",
         "Cost factor of bcrypt for hashing passwords, from 4 to 31. Each increment doubles the hashing time";
 

@@ -23,6 +23,7 @@ pub(crate) mod logging;
 pub mod peering;
 #[doc(hidden)]
 pub mod recording;
+pub mod secret_arguments;
 pub(crate) mod security;
 pub(crate) mod standby;
 pub(crate) mod stateful_set;
@@ -231,7 +232,7 @@ impl Config {
         let standby = standby::StandbyConfig::new(given, has_data)?;
         let takeover_urls = standby.as_ref().map_or(&[][..], |standby| &standby.takeover_urls);
         let served_urls = [&listen_client_urls, &listen_metrics_urls, takeover_urls].concat();
-        Ok(Config {
+        let config = Config {
             peer_tls: security::with_members(given, &data_dir, &listen_peer_urls)?,
             users: security::users(given, &mut adjustments)?,
             record: record(given)?,
@@ -296,7 +297,8 @@ impl Config {
             console_logs: either(given, "log-format", ["json", "console"])?,
             log: logging::read(given, &mut adjustments)?,
             adjustments,
-        })
+        };
+        config.check_auto_join().map(|()| config)
     }
 
     /// Logs a warning for each flag whose value does not take effect as given.

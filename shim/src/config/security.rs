@@ -101,13 +101,17 @@ impl Side {
         if requires_client_cert && trusted_cas.is_none() && !hosts.is_empty() {
             return Err(invalid(self.trusted_cas, "is required to verify the certificates of incoming connections"));
         }
+        let revoked = file(given, self.revoked);
+        if revoked.is_some() && trusted_cas.is_none() && !hosts.is_empty() {
+            return Err(invalid(self.trusted_cas, format!("is required to enforce --{}", self.revoked)));
+        }
         let versions = Versions::between(text(given, "tls-min-version"), text(given, "tls-max-version"));
         let years = u32_of(number(given, "self-signed-cert-validity", 1, 1_000)?);
         Ok(TlsConfig {
             identity,
             client_identity: None,
             trusted_cas,
-            revoked: file(given, self.revoked),
+            revoked,
             hostnames,
             common_names,
             requires_client_cert,
@@ -156,11 +160,40 @@ pub(super) fn token_ttl(given: &FlagValues) -> Result<Duration, ConfigError> {
     Ok(Duration::from_secs(if seconds == 0 { 300 } else { seconds }))
 }
 
+/// What a connection to the peer port proves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PeerProof {
+    /// Less than a connection to the client port.
+    Nothing,
+    /// As much as a connection to the client port.
+    Client,
+    /// A certificate that only members have.
+    Member,
+}
+
 impl Config {
-    /// Returns whether the peer port requires no name, and trusts a CA of the clients.
-    fn admits_clients_as_peers(&self) -> bool {
-        let requires_name = !self.peer_tls.hostnames.is_empty() || !self.peer_tls.common_names.is_empty();
-        self.listen_peer_urls.iter().any(Url::is_tls) && !requires_name && self.peer_tls.trusts_a_ca_of(&self.tls)
+    /// Returns what a process has proved by connecting to the peer port. It reads the CA files.
+    pub(crate) fn peer_proof(&self) -> PeerProof {
+        let has_names = |tls: &TlsConfig| !tls.hostnames.is_empty() || !tls.common_names.is_empty();
+        let is_verified = self.listen_peer_urls.iter().all(Url::is_tls) && self.peer_tls.trusted_cas.is_some();
+        let verifies_clients = self.listen_client_urls.iter().any(Url::is_tls) && self.tls.trusted_cas.is_some();
+        if is_verified && (has_names(&self.peer_tls) || !self.peer_tls.trusts_a_ca_of(&self.tls)) {
+            PeerProof::Member
+        } else if !verifies_clients || is_verified && !has_names(&self.tls) {
+            PeerProof::Client
+        } else {
+            PeerProof::Nothing
+        }
+    }
+
+    /// Refuses `--auto-join` if it would add a process that could not even connect as a client.
+    pub(super) fn check_auto_join(&self) -> Result<(), ConfigError> {
+        if self.adds_itself && self.stateful_set.is_none() && self.peer_proof() == PeerProof::Nothing {
+            let why = "would add a member without the certificate that clients need; use only https peer URLs, with \
+                       --peer-trusted-ca-file, and with --peer-cert-allowed-hostname if clients have the same CA";
+            return Err(invalid("auto-join", why));
+        }
+        Ok(())
     }
 
     /// Logs a warning for each TLS setting that gives less protection than it appears to.
@@ -171,19 +204,10 @@ impl Config {
             }) {
                 tracing::warn!(%url, "certificates are configured, but this URL accepts anyone without TLS; use https");
             }
-            if let (Some(FlagFile { flag, .. }), None) = (&tls.revoked, &tls.trusted_cas) {
-                tracing::warn!(flag, "the CRL is not enforced: without a trusted CA file, no certificate is required");
-            }
         }
         if self.peer_tls.trusted_cas.is_none() && self.listen_peer_urls.iter().any(Url::is_tls) {
             tracing::warn!(
                 "peer certificates are not verified, so anyone can act as a member; set --peer-trusted-ca-file"
-            );
-        }
-        if self.adds_itself && self.admits_clients_as_peers() {
-            tracing::warn!(
-                "next-step" = "give the peers a CA of their own, or set --peer-cert-allowed-hostname",
-                "the peer port trusts the clients' CA, so with --auto-join any client's certificate can add a member"
             );
         }
         if !self.tls.suites.left_out.is_empty() {
@@ -220,6 +244,6 @@ pub struct Access {
 
 impl Default for Access {
     fn default() -> Access {
-        Access { hosts: vec![ALL.into()], origins: vec![ALL.into()] }
+        Access { hosts: vec![ALL.into()], origins: Vec::new() }
     }
 }

@@ -122,7 +122,7 @@ impl Pending {
         published: &Published,
         now: Instant,
     ) -> Option<Input> {
-        published.slowed.record(&client, now - arrived_at, outcome == Outcome::Refused, now);
+        published.slowed.record(&client, demand.origin.connection, now - arrived_at, outcome == Outcome::Refused, now);
         if outcome == Outcome::Refused {
             self.finish(call, false, now)?.answer(Answer::Reply(Err(Status::TooManyRequests)));
             return None;

@@ -1,21 +1,23 @@
 //! Loads and reloads the master keys of encryption at rest. The core does the encrypting.
 
 pub(crate) mod format;
+mod former_keys;
 mod source;
 
-use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use detcd_core::backup::etcdutl::DATABASE;
-use detcd_core::encryption::{Encryption, EncryptionState, EncryptionStatus, Entropy, KeyId, Keyring, MasterKey};
+use detcd_core::encryption::{Encryption, EncryptionState, EncryptionStatus, Entropy, Keyring, MasterKey};
 use detcd_core::{Input, wal};
 use prometheus::IntCounter;
 use tokio::sync::watch;
 
 use self::format::Appearance;
+use self::former_keys::NeededKeys;
+pub(crate) use self::former_keys::with_former_keys;
 use crate::config::Config;
 pub use crate::config::encryption::KeySource;
 pub use crate::config::encryption::{EncryptionConfig, KeyFlags};
@@ -93,12 +95,15 @@ impl EncryptionConfig {
 pub(crate) struct Keys {
     host: Host,
     keyring: Option<Keyring>,
+    /// The keys in the key file, without the former keys of the data directory.
+    given: Keyring,
 }
 
 impl Keys {
     /// Loads the keys, blocking. `is_encrypted` is whether they have to open data that is encrypted already.
     pub(crate) fn load(host: Host, config: Option<&EncryptionConfig>, is_encrypted: bool) -> Result<Keys, String> {
-        Ok(Keys { host, keyring: config.map(|config| config.load(Occasion::Start { is_encrypted })).transpose()? })
+        let keyring = config.map(|config| config.load(Occasion::Start { is_encrypted })).transpose()?;
+        Ok(Keys { host, given: keyring.clone().unwrap_or_default(), keyring })
     }
 
     /// Loads a member's keys on a thread of their own, which does not hold up the exit of the process.
@@ -106,7 +111,9 @@ impl Keys {
         let Some(config) = member.encryption.clone() else { return Keys::load(host.clone(), None, false) };
         let is_encrypted = may_be_encrypted(&member.data_dir, member.wal_dir.as_deref());
         let ((sender, loaded), own) = (tokio::sync::oneshot::channel(), host.clone());
-        let load = async move { drop(sender.send(Keys::load(own, Some(&config), is_encrypted))) };
+        let data_dir = member.data_dir.clone();
+        let with_former = move |keys: Keys| Keys { keyring: Some(with_former_keys(keys.keyring(), &data_dir)), ..keys };
+        let load = async move { drop(sender.send(Keys::load(own, Some(&config), is_encrypted).map(with_former))) };
         host.dedicated("keys", load).map_err(|error| error.to_string())?;
         loaded.await.map_err(|error| error.to_string())?
     }
@@ -135,13 +142,13 @@ pub(crate) fn may_be_encrypted(data_dir: &Path, wal_dir: Option<&Path>) -> bool 
 /// Passes each new active key to a running node, and the keys to `current`. This blocks, so it needs its own thread.
 pub(crate) async fn reload(
     config: EncryptionConfig,
+    (keys, data_dir): (Keys, PathBuf),
     current: watch::Sender<Keyring>,
     calls: Arc<Calls>,
     failures: IntCounter,
 ) {
-    let mut keyring = current.borrow().clone();
-    // The keys that a restart may need.
-    let mut needed: BTreeSet<KeyId> = keyring.previous.iter().map(MasterKey::id).collect();
+    let mut needed = NeededKeys::new(&data_dir, &keys.keyring());
+    let mut keyring = keys.given;
     let mut last_error = None;
     while !config.reload_interval.is_zero() && calls.status().phase.takes_part() {
         calls.host().pause(config.reload_interval).await;
@@ -154,21 +161,14 @@ pub(crate) async fn reload(
         }
         let key = keyring.active.as_ref().map(MasterKey::id);
         if calls.status().encryption == (EncryptionStatus { key, state: EncryptionState::Complete }) {
-            needed.clear();
+            needed.reduce_to(keyring.active.as_ref());
         }
-        needed.extend(key);
         let is_repeated = std::mem::replace(&mut last_error, loaded.clone().err()) == last_error;
         match loaded {
             Ok(loaded) if loaded == keyring => {}
             Ok(loaded) => {
-                // The change proceeds nevertheless: only a complete rewrite makes a lost key unnecessary.
-                for missing in needed.iter().filter(|id| loaded.get(**id).is_err()) {
-                    tracing::warn!(
-                        "key-id" = %missing,
-                        "next-step" = "list it after the active key until the rewrite is complete",
-                        "an encryption key was removed while files may still need it; a restart would fail"
-                    );
-                }
+                needed.change_to(&loaded, calls.host());
+                calls.host().blocked().await;
                 calls.enqueue(Input::ActiveKey(loaded.active.clone()));
                 current.send_replace(loaded.clone());
                 keyring = loaded;

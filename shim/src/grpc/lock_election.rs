@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use detcd_core::api::{Response, Status};
+use detcd_core::api::{Request, Response, Status};
 use detcd_core::locks::{Ask, Conversation, Left, Observe, undo_may_succeed_later};
 use detcd_core::proto::etcdserverpb::WatchCreateRequest;
 use detcd_core::proto::v3electionpb as pb;
 use detcd_wire::grpc;
+use futures_util::TryFutureExt as _;
 use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -48,6 +49,13 @@ impl Services {
             // Returning drops the receiver, so the task cleans up as after a disconnect, while the node still runs.
             () = self.stops() => Err(status::to_grpc(Status::Stopped)),
         }
+    }
+
+    /// Makes a request of a conversation, in a span of its own if the call is traced.
+    fn call_traced(&self, metadata: &CallMetadata, request: Request) -> impl Future<Output = Result<Response, Status>> {
+        let span = metadata.trace.as_ref().and_then(|call| call.request(&request));
+        self.call(metadata, request)
+            .inspect_ok(|response| span.into_iter().for_each(|mut it| it.set_response(response)))
     }
 
     /// Opens the watchers of a conversation, with its client's credentials.
@@ -102,7 +110,7 @@ async fn drive<C: Conversation>(
                 return;
             }
             Ask::Call(request) => {
-                let mut call = Box::pin(services.call(metadata, request));
+                let mut call = Box::pin(services.call_traced(metadata, request));
                 tokio::select! {
                     biased;
                     result = &mut call => match result {
@@ -171,7 +179,7 @@ async fn clean_up(
     let by_member = || async { services.calls.call(services.calls.view().member_as_caller(), request.clone()).await };
     let undone = async {
         while let Err(why) = match (as_member, services.interceptor(metadata)) {
-            (false, _) => services.call(metadata, request.clone()).await,
+            (false, _) => services.call_traced(metadata, request.clone()).await,
             (true, None) => by_member().await,
             (true, Some(interceptor)) => interceptor.call(request.clone(), Box::pin(by_member())).await,
         } && undo_may_succeed_later(why)
@@ -195,7 +203,7 @@ async fn follow(services: &Services, metadata: &CallMetadata, mut observe: Obser
     loop {
         ask = match ask {
             Ask::Done(Err(why)) => return why,
-            Ask::Call(request) => observe.answered(services.call(metadata, request).await),
+            Ask::Call(request) => observe.answered(services.call_traced(metadata, request).await),
             Ask::Watch(watchers) => match services.watching(metadata, watchers) {
                 Err(why) => observe.interrupted(why),
                 Ok(mut watching) => loop {

@@ -18,6 +18,7 @@ use super::call_span::traced;
 use super::call_stats::CallStats;
 use super::console::Console;
 use super::gateway::{self, Gateway};
+use super::origin::Origins;
 use super::sharing::Sharing;
 use super::status::to_grpc;
 use super::stream_stats::StreamStats;
@@ -212,7 +213,7 @@ pub static METHODS: [Row; 54] = [
         "maintenance/status",
         node!(Status, |_, _, _| std::future::ready(Ok(())), Services::add_lag),
     ),
-    row("/etcdserverpb.Maintenance/Defragment", "maintenance/defragment", node!(Defragment)),
+    row("/etcdserverpb.Maintenance/Defragment", "maintenance/defragment", answer!(Services::defragment)),
     row("/etcdserverpb.Maintenance/Hash", "maintenance/hash", node!(Hash)),
     row("/etcdserverpb.Maintenance/HashKV", "maintenance/hashkv", node!(HashKv)),
     row("/etcdserverpb.Maintenance/MoveLeader", "maintenance/transfer-leadership", node!(MoveLeader)),
@@ -281,6 +282,7 @@ pub struct Routes {
     console: Option<Arc<Console>>,
     plain: Router,
     access: Access,
+    origins: Origins,
     refusing: Receiver<bool>,
     stats: Arc<CallStats>,
 }
@@ -312,8 +314,8 @@ impl Routes {
         services.stats.get_or_init(|| Arc::clone(&stats));
         let gateway = Gateway::new(Arc::clone(&services), Arc::clone(&stats), config.grpc_receive_bytes_max());
         let serves_gateway = config.has_gateway;
-        let access = config.access.clone();
-        Routes { services, gateway, serves_gateway, console: None, plain, access, refusing, stats }
+        let (access, origins) = (config.access.clone(), Origins::new(config));
+        Routes { services, gateway, serves_gateway, console: None, plain, access, origins, refusing, stats }
     }
 
     /// Adds the console, or without `--enable-console` only what `detcd top` calls. Returns the task that keeps the
@@ -343,14 +345,9 @@ impl Routes {
         self.console.as_ref().filter(|console| console.serves(path))
     }
 
-    /// Returns the console, if it is enabled, and so guards the whole port.
-    fn enabled_console(&self) -> Option<&Arc<Console>> {
-        self.console.as_ref().filter(|console| console.is_enabled)
-    }
-
-    /// Serves a gRPC call with `serve`, unless the console's origin check rejects it as a cross-site browser request.
+    /// Serves a gRPC call with `serve`, unless it comes from a page of another origin.
     fn call(&self, call: Call, serve: impl FnOnce(&Row, Arc<Services>, CallMetadata) -> CallResponse) -> CallResponse {
-        if let Some(Err(status)) = self.enabled_console().map(|console| console.origins.check_call(&call)) {
+        if let Err(status) = self.origins.check_call(&call) {
             return CallResponse::refused(status);
         }
         if self.services.calls.awaits_auth() {
@@ -364,12 +361,9 @@ impl Routes {
     /// Checks the origin and the host of a request that is not gRPC. Returns the origin that may read the response, or
     /// the refusal.
     fn admit(&self, request: &http::Request<Body>) -> Result<AllowedOrigin, Box<axum::response::Response>> {
-        let serving = self.console_of(request.uri().path());
-        if let Some(console) = serving.or(self.enabled_console()) {
-            console.origins.check_request(request).map_err(|status| gateway::refused(&status))?;
-            if serving.is_some() && self.services.calls.awaits_auth() {
-                return Err(gateway::refused(&to_grpc(api::Status::Stopped)).into());
-            }
+        self.origins.check_request(request).map_err(|status| gateway::refused(&status))?;
+        if self.console_of(request.uri().path()).is_some() && self.services.calls.awaits_auth() {
+            return Err(gateway::refused(&to_grpc(api::Status::Stopped)).into());
         }
         self.access.admit(request).map_err(|refusal| {
             refusal.log(self.services.calls.host().now());

@@ -346,7 +346,7 @@ fn start_peer_tasks(
 ) -> Vec<Task> {
     let host = calls.host();
     if config.adds_itself {
-        links.accept_joins(calls);
+        links.accept_joins(calls, config);
     }
     let mut tasks: Vec<Task> = ports.into_iter().map(|port| host.spawn(links.clone().accept(port))).collect();
     tasks.push(host.spawn(after_loading(calls.published().status(), links.dial())));
@@ -494,7 +494,8 @@ fn start_monitors(
         monitor(Arc::clone(calls), Arc::clone(budget), Arc::clone(connections), gauges, config.memory_limit_bytes);
     calls.host().dedicated("memory", after_loading(calls.published().status(), task))?;
     if let Some(settings) = config.encryption.clone() {
-        let task = encryption::reload(settings, current, Arc::clone(calls), metrics.encryption.reload_failures.clone());
+        let (start, failures) = ((keys.clone(), config.data_dir.clone()), metrics.encryption.reload_failures.clone());
+        let task = encryption::reload(settings, start, current, Arc::clone(calls), failures);
         calls.host().dedicated("keys", after_loading(calls.published().status(), task))?;
     }
     Ok(keyring)

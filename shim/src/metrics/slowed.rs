@@ -46,7 +46,7 @@ impl SlowedMetrics {
         let others = by_client.with_label_values(&[""]);
         for (rank, client) in slowed.clients(usize::MAX, calls.host().now()).into_iter().enumerate() {
             if rank < CLIENTS_MAX {
-                by_client.with_label_values(&[client.name]).set(client.waited_s);
+                by_client.with_label_values(&[client.address]).add(client.waited_s);
             } else {
                 others.add(client.waited_s);
             }

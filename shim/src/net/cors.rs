@@ -25,12 +25,10 @@ pub enum Refusal {
     Preflight(AllowedOrigin),
     /// The request's host is not in the whitelist.
     Host(String),
-    /// A page whose origin is not allowed opens a WebSocket, to which browsers do not apply CORS.
-    WebSocketOrigin(String),
 }
 
 impl Access {
-    /// Checks a request's `Host` and `Origin` headers, and returns the origin to allow in the response.
+    /// Checks a request's `Host` header, and returns the origin to allow in the response.
     pub fn admit<B>(&self, request: &Request<B>) -> Result<AllowedOrigin, Refusal> {
         let has = |list: &[String], one: &str| list.iter().any(|known| known == ALL || known == one);
         let field = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
@@ -44,12 +42,6 @@ impl Access {
             Some(origin) if has(&self.origins, origin) => request.headers().get(header::ORIGIN).cloned(),
             _ => None,
         };
-        if let Some(page) = field(header::ORIGIN).filter(|_| origin.is_none() && is_websocket(request.headers()))
-            // Client libraries send the server's own origin.
-            && page.split_once("://").is_none_or(|(_, authority)| !authority.eq_ignore_ascii_case(host))
-        {
-            return Err(Refusal::WebSocketOrigin(page.into()));
-        }
         match request.method() == Method::OPTIONS {
             true => Err(Refusal::Preflight(AllowedOrigin(origin))),
             false => Ok(AllowedOrigin(origin)),
@@ -86,26 +78,18 @@ impl AllowedOrigin {
 }
 
 impl Refusal {
-    /// Logs a rejected host or origin, at most once per second.
+    /// Logs a rejected host, at most once per second.
     pub(crate) fn log(&self, now: Instant) {
         static LIMITER: LazyLock<LogRateLimiter> = LazyLock::new(LogRateLimiter::default);
-        let (host, origin, advice, message) = match self {
-            Refusal::Preflight(_) => return,
-            Refusal::Host(host) => {
-                let message = "rejecting HTTP request to prevent DNS rebinding attacks";
-                (Some(host), None, "if the host is this member's, add it to --host-whitelist", message)
-            }
-            Refusal::WebSocketOrigin(origin) => {
-                let message = "rejecting WebSocket request from another origin";
-                (None, Some(origin), "if the origin is trusted, add it to --cors", message)
-            }
-        };
-        if let Some(more) = LIMITER.allow(now) {
-            tracing::warn!(host, origin, advice, more, "{message}");
+        if let Refusal::Host(host) = self
+            && let Some(more) = LIMITER.allow(now)
+        {
+            let advice = "if the host is this member's, add it to --host-whitelist";
+            tracing::warn!(host, advice, more, "rejecting HTTP request to prevent DNS rebinding attacks");
         }
     }
 
-    /// Builds the HTTP response: 200 for a preflight, 421 for a rejected host, 403 for a rejected origin.
+    /// Builds the HTTP response: 200 for a preflight, and 421 for a rejected host.
     pub fn answer(&self) -> Response {
         match self {
             Refusal::Preflight(allowed) => {
@@ -120,9 +104,6 @@ impl Refusal {
                      (This check protects against DNS rebinding attacks.)\n"
                 );
                 answer(StatusCode::MISDIRECTED_REQUEST, words)
-            }
-            Refusal::WebSocketOrigin(origin) => {
-                answer(StatusCode::FORBIDDEN, format!("Origin {origin:?} is not allowed. Add it to --cors.\n"))
             }
         }
     }
@@ -151,19 +132,6 @@ mod tests {
     }
 
     #[test]
-    fn a_websocket_needs_an_allowed_origin_or_the_servers_own() {
-        let access = Access { origins: vec!["http://page".into()], ..Access::default() };
-        for (origin, expected) in [("http://page", true), ("http://a:1", true), ("http://a:2", false), ("null", false)]
-        {
-            let mut request = request("GET", "a:1", origin);
-            request.headers_mut().insert(header::UPGRADE, HeaderValue::from_static("WebSocket"));
-            request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("keep-alive, Upgrade"));
-            assert_eq!(access.admit(&request).is_ok(), expected, "{origin}");
-            assert!(Access::default().admit(&request).is_ok(), "{origin}");
-        }
-    }
-
-    #[test]
     fn allowed_origins_may_read_responses() {
         let access = Access { origins: vec!["http://page".into()], ..Access::default() };
         let allowed = |access: &Access, origin| {
@@ -173,7 +141,9 @@ mod tests {
         };
         assert_eq!(allowed(&access, "http://page").as_deref(), Some("http://page"));
         assert_eq!(allowed(&access, "http://other"), None);
-        assert_eq!(allowed(&Access::default(), "http://other").as_deref(), Some("*"));
+        assert_eq!(allowed(&Access::default(), "http://other"), None);
+        let all = Access { origins: vec![ALL.into()], ..Access::default() };
+        assert_eq!(allowed(&all, "http://other").as_deref(), Some("*"));
         let asks = access.admit(&request("OPTIONS", "a", "http://page"));
         assert_eq!(asks.expect_err("it goes no further").answer().status(), 200);
     }

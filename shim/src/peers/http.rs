@@ -3,31 +3,20 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
 use axum::response::{IntoResponse as _, Response};
-use bytes::Bytes;
 use detcd_core::StoreView;
-use detcd_core::api::{self, Caller};
-use detcd_core::proto::etcdserverpb as pb;
-use http::header::{CONTENT_TYPE, HOST, HeaderName};
+use http::header::{CONTENT_TYPE, HeaderName};
 use http::{Method, Request, StatusCode};
-use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use tokio::io::AsyncReadExt as _;
 
-use super::Dialer;
-use crate::driver::calls::Calls;
+use super::joins::{JOIN_PATH, Joins};
 use crate::net::http::{answer, method_not_allowed, version};
-use crate::net::http_client;
 use crate::net::port::Admitted;
-use crate::os::urls::Url;
-
-/// The body of a POST to this path is a comma-separated list of peer URLs.
-const JOIN_PATH: &str = "/detcd/join";
-const BODY_BYTES_MAX: usize = 16 << 10;
 
 /// A member as etcd lists it. Some parsers reject any other field.
 #[derive(Serialize)]
@@ -47,7 +36,7 @@ struct Listed<'a> {
 ///
 /// # Errors
 /// Fails if the request is invalid or has an unknown path, as that of an etcd member has.
-pub(super) async fn serve(first: u8, stream: Admitted, view: StoreView, joins: Option<&Arc<Calls>>) -> io::Result<()> {
+pub(super) async fn serve(first: u8, stream: Admitted, view: StoreView, joins: Option<&Joins>) -> io::Result<()> {
     let (reading, writing) = tokio::io::split(stream);
     let stream = TokioIo::new(tokio::io::join(io::Cursor::new([first]).chain(reading), writing));
     let unknown = Mutex::new(false);
@@ -57,7 +46,10 @@ pub(super) async fn serve(first: u8, stream: Admitted, view: StoreView, joins: O
             ("/version", method) => version(method.clone()).await,
             ("/members", &Method::GET) => members(&view),
             ("/members", _) => method_not_allowed(),
-            (JOIN_PATH, &Method::POST) => add_member(request.into_body(), joins).await,
+            (JOIN_PATH, &Method::POST) => match joins {
+                Some(joins) => joins.answer(request).await,
+                None => (StatusCode::FORBIDDEN, "that member lacks --auto-join").into_response(),
+            },
             _ => {
                 *unknown.lock().unwrap_or_else(PoisonError::into_inner) = true;
                 answer(StatusCode::NOT_FOUND, "404 page not found\n")
@@ -84,33 +76,4 @@ fn members(view: &StoreView) -> Response {
     let body = serde_json::to_string(&listed.collect::<Vec<_>>()).expect("it has only numbers and strings") + "\n";
     let cluster = (HeaderName::from_static("x-etcd-cluster-id"), view.cluster_id().to_string());
     ([(CONTENT_TYPE, "application/json".into()), cluster], body).into_response()
-}
-
-async fn add_member(body: Incoming, joins: Option<&Arc<Calls>>) -> Response {
-    let Some(calls) = joins else { return (StatusCode::FORBIDDEN, "that member lacks --auto-join").into_response() };
-    let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-    let peer_ur_ls = String::from_utf8_lossy(&body).split(',').map(String::from).collect::<Vec<_>>();
-    let request = pb::MemberAddRequest { peer_ur_ls: peer_ur_ls.clone(), ..Default::default() };
-    match calls.call(Caller::Member, api::Request::MemberAdd(request)).await {
-        Ok(_) => {
-            tracing::warn!("peer-urls" = peer_ur_ls.join(","), "added a member at its own request");
-            StatusCode::OK.into_response()
-        }
-        Err(status) => (StatusCode::SERVICE_UNAVAILABLE, status.message().to_string()).into_response(),
-    }
-}
-
-/// Asks the member at `url` to add one with the peer URLs `own`.
-///
-/// # Errors
-/// Fails if it cannot be reached, or returns its reason for refusing. The member may have been added all the same.
-pub async fn request_addition(dialer: &Dialer, url: &Url, own: String) -> io::Result<()> {
-    let stream = dialer.open(url).await?;
-    let exchange = async {
-        let stream = dialer.secure(stream, url).await?;
-        let request = Request::post(JOIN_PATH).header(HOST, "detcd").body(Full::new(Bytes::from(own)));
-        let (status, why) = http_client::exchange(&dialer.host, stream, request, BODY_BYTES_MAX).await?;
-        if status.is_success() { Ok(()) } else { Err(io::Error::other(why.escape_ascii().to_string())) }
-    };
-    dialer.handshake(exchange).await
 }

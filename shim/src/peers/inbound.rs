@@ -19,7 +19,6 @@ use super::return_path::ReturnWriter;
 use super::wire::{HandshakeStatus, Hello, Welcome, read_hello, write_frame, write_welcome};
 use super::witness::{Exchange, Witness};
 use super::{Outboxes, Starting, introduction};
-use crate::driver::calls::Calls;
 use crate::driver::inbox::Inbox;
 use crate::driver::{BEFORE_START, Published};
 use crate::net::port::{Admitted, PendingHandshakes, Port};
@@ -63,7 +62,7 @@ pub struct Inbound {
     /// Limits the log lines about rejected connections.
     rejected: LogRateLimiter,
     /// Set if new members may add themselves.
-    pub(super) joins: OnceLock<Arc<Calls>>,
+    pub(super) joins: OnceLock<super::joins::Joins>,
     pub(super) starting: Arc<Starting>,
 }
 

@@ -64,9 +64,9 @@ impl Links {
         }
     }
 
-    /// Lets whoever may connect as a peer add a member, through `calls`.
-    pub fn accept_joins(&self, calls: &Arc<crate::driver::calls::Calls>) {
-        self.inbound.joins.get_or_init(|| Arc::clone(calls));
+    /// Lets new members add themselves, through `calls`.
+    pub fn accept_joins(&self, calls: &Arc<crate::driver::calls::Calls>, config: &Config) {
+        self.inbound.joins.get_or_init(|| super::joins::Joins::new(Arc::clone(calls), config));
     }
 
     /// Returns what the start shares with the peer ports.

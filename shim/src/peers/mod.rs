@@ -8,11 +8,11 @@
 //! that the other side cannot reach announces its URLs, and is dialled back there. A removed member learns of its
 //! removal in the handshake, and a clone learns of its original from the peers that hear both (`witness`).
 
-mod http;
-pub use self::http::request_addition;
 mod dialer;
+mod http;
 mod inbound;
 mod introduction;
+mod joins;
 mod links;
 mod member_list;
 mod outbound;
@@ -34,6 +34,7 @@ use tokio::sync::watch;
 pub use dialer::Dialer;
 pub use inbound::Inbound;
 pub use introduction::{Occupant, ask_for_members, occupant};
+pub use joins::request_addition;
 pub use links::Links;
 pub use member_list::{MemberList, peer_urls};
 pub use outbound::dial;

@@ -72,6 +72,7 @@ impl Examined {
     /// Reads a directory, and tries a member's recovery on it. Keeps the state of `revision`, if it has one. Fails if a
     /// key is missing.
     pub(crate) fn read(dir: &ReadOnlyDir, keyring: &Keyring, revision: Option<Revision>) -> Result<Examined, KeyError> {
+        let keyring = &crate::encryption::with_former_keys(keyring.clone(), dir.path());
         // Both the recovery and the inspection load the store, so each runs while the other holds nothing. Only the
         // recovery of a damaged directory depends on who its member is.
         let mut outcome = recovery_outcome(dir, keyring, lone_member());

@@ -1,21 +1,22 @@
 //! `--auth-passwords-dir`: keeps the declared users as their files say, and enables authentication.
 //!
 //! Members see a change of a mounted file at different times, so only the leader acts. While authentication is off,
-//! every member does: in a rolling update, the leader may be the last to get the flag.
+//! every member does: in a rolling update, the leader may be the last to get the flag. A new leader whose files may be
+//! older than its predecessor's waits for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use detcd_core::Role;
-use detcd_core::accounts::{Account, Found, NewPassword};
+use detcd_core::accounts::{Account, DECLARED, Found, Freshness, NewPassword, ROOT};
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::NodeId;
+use detcd_core::{Readiness, Role};
 
 use super::passwords::Passwords;
-use crate::config::accounts::{AccountsConfig, read_password};
+use crate::config::accounts::{AccountsConfig, Declared};
 use crate::driver::calls::Calls;
 use crate::logging::{Repeated, audit};
 
@@ -39,10 +40,20 @@ impl DeclaredUsers {
     }
 
     pub async fn run(mut self) {
-        let mut warning = Repeated::default();
+        let (mut warning, mut freshness, mut previous) = (Repeated::default(), Freshness::default(), None);
         while self.calls.status().phase.takes_part() {
-            if self.is_responsible() {
-                let errors = self.apply_all().await;
+            let config = self.config.clone();
+            let files = self.calls.host().spawn_blocking(move || config.read()).await;
+            let is_steady = previous.replace(files.clone()).as_ref() == Some(&files);
+            let (status, now) = (self.calls.status(), self.calls.host().now());
+            if self.calls.awaits_auth() {
+                freshness = Freshness::default();
+            } else if status.readiness == Readiness::Ready {
+                let leads_in = (status.role == Role::Leader).then_some(status.term);
+                freshness.poll(self.calls.view().auth().revision(), leads_in, !is_steady, now);
+            }
+            if self.is_responsible() && !freshness.is_doubtful(now) {
+                let errors = self.apply_all(files, is_steady).await;
                 let error = (!errors.is_empty()).then(|| errors.join("; "));
                 if let Some(error) = warning.due(error, self.calls.host().now()) {
                     tracing::warn!(error, "cannot apply the declared users yet");
@@ -58,18 +69,16 @@ impl DeclaredUsers {
     }
 
     /// Returns the errors. A user whose password is missing does not keep the others out, and still loses revoked
-    /// permissions.
-    async fn apply_all(&mut self) -> Vec<String> {
-        let mut errors = Vec::new();
-        let config = self.config.clone();
-        let users = self.calls.host().spawn_blocking(move || config.read_users()).await;
-        let has_users = users.is_ok();
-        let users = users.map_err(|error| errors.push(error)).unwrap_or_default();
-        for account in users.into_iter().chain([Account::root()]) {
-            let path = self.config.passwords.join(&account.name);
-            let password = self.calls.host().spawn_blocking(move || read_password(&path)).await;
+    /// permissions. Users are deleted only if the files are steady, because one may be half written.
+    async fn apply_all(&mut self, Declared { accounts, list }: Declared, is_steady: bool) -> Vec<String> {
+        let mut errors = Vec::from_iter(list.clone().err());
+        if list == Ok(true) && is_steady {
+            let listed = accounts.iter().map(|(_, account)| account.name.as_str()).collect();
+            errors.extend(self.delete_others(listed).await.err().map(|status| status.message().into()));
+        }
+        for (password, account) in accounts {
             let password = password.map_err(|error| errors.push(error)).ok();
-            let may_enable = account == Account::root() && password.is_some() && has_users;
+            let may_enable = account == Account::root() && password.is_some() && list.is_ok();
             if let Err(status) = self.apply(&account, password).await {
                 errors.push(format!("{}: {}", account.name, status.message()));
                 // The first clients must find their users, so a passing failure delays them.
@@ -82,6 +91,23 @@ impl DeclaredUsers {
             }
         }
         errors
+    }
+
+    /// Deletes the users that an earlier users file has declared, and that are not `listed`. Their roles stay, because
+    /// other users may have them.
+    async fn delete_others(&self, listed: BTreeSet<&str>) -> Result<(), Status> {
+        let others: Vec<String> = {
+            let view = self.calls.view();
+            view.auth()
+                .users_with(DECLARED)
+                .filter(|name| !listed.contains(&name[..]))
+                .map(|it| it.to_string())
+                .collect()
+        };
+        for name in others {
+            self.change(Request::UserDelete(pb::AuthUserDeleteRequest { name })).await?;
+        }
+        Ok(())
     }
 
     async fn apply(&mut self, account: &Account, password: Option<String>) -> Result<(), Status> {
@@ -105,7 +131,15 @@ impl DeclaredUsers {
             (_, Some(password)) => self.passwords.hash(None, password).await.map(Some),
         };
         let password = new_hash.clone().ok().flatten().map(NewPassword::Hashed);
-        let changes = account.changes(&Found { roles: user.map(|user| user.roles), permissions }, password);
+        let is_marked = user.as_ref().is_some_and(|user| user.roles.iter().any(|role| role == DECLARED));
+        let needs_mark = account.name != ROOT && !is_marked && (user.is_some() || password.is_some());
+        let mut changes = account.changes(&Found { roles: user.map(|user| user.roles), permissions }, password);
+        if needs_mark {
+            let (user, role) = (account.name.clone(), String::from(DECLARED));
+            let add_role = Request::RoleAdd(pb::AuthRoleAddRequest { name: role.clone() });
+            changes.extend((!self.calls.view().auth().has_role(DECLARED)).then_some(add_role));
+            changes.push(Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user, role }));
+        }
         if changes.is_empty() && new_hash.is_ok() {
             self.settled.insert(account.name.clone(), state);
         }

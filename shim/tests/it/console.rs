@@ -126,8 +126,8 @@ impl Session {
 }
 
 #[test]
-fn without_the_flag_there_is_no_console_and_the_gateway_accepts_any_origin() {
-    let member = Session::start("");
+fn without_the_flag_there_is_no_console() {
+    let member = Session::start("--cors=*");
     assert_eq!(member.http("GET /console/", "", "").0, 404);
     assert_eq!(member.http("POST /v3/kv/put", "Origin: http://other\r\n", r#"{"key":"YQ=="}"#).0, 200);
     assert_eq!(member.try_call("tree", json!({})), Err(404));
@@ -161,12 +161,33 @@ fn other_sites_can_neither_embed_nor_call_the_console() {
     assert_eq!(["/console/api/v3", "/v3"].map(|path| put(path, "")), [403, 200]);
 }
 
-/// docs/server/console.md: the check of the origin stands in front of every route, but only with the console.
+#[test]
+fn a_websocket_library_may_use_any_host_name_but_a_rebound_page_may_not() {
+    let member = Session::start("");
+    for (origin, agent, expected) in [
+        ("http://db:1", "Python/3", 101),
+        ("https://db:1", "", 101),
+        ("http://db:1", "Mozilla/5.0", 403),
+        ("http://other", "", 403),
+    ] {
+        let request = Request::http11("GET /v3/watch", "db:1").field("Origin", origin).field("User-Agent", agent);
+        let request = request.fields("Upgrade: websocket\r\nConnection: upgrade\r\nSec-WebSocket-Version: 13\r\n");
+        let mut stream = request.field("Sec-WebSocket-Key", base64([0; 16])).send_head(member.port);
+        assert_eq!(Response::read_head(&mut stream).expect("a response").status, expected, "{origin} {agent}");
+    }
+}
+
+/// Contract, "Browser access": the check of the origin stands in front of every route.
 #[tokio::test(flavor = "multi_thread")]
-async fn with_the_console_another_origin_reaches_no_route() {
-    for (flag, expected) in [("", true), ("--enable-console", false)] {
-        let member = Session::start(&format!("{flag} --cors=*,http://friend"));
-        for (origin, expected) in [("http://other", expected), ("http://friend", true)] {
+async fn another_origin_reaches_no_route_unless_it_is_allowed() {
+    for (flag, expected, has_friend) in [
+        ("", false, false),
+        ("--cors=http://friend", false, true),
+        ("--cors=*", true, true),
+        ("--enable-console --cors=*,http://friend", false, true),
+    ] {
+        let member = Session::start(flag);
+        for (origin, expected) in [("http://other", expected), ("http://friend", has_friend)] {
             let fields = format!("Host: localhost\r\nOrigin: {origin}\r\nSec-Fetch-Site: cross-site\r\n");
             for line in ["GET /metrics", "GET /health", "GET /debug/vars", "OPTIONS /etcdserverpb.KV/Put"] {
                 let (status, head, _) = member.http(line, &fields, "");

@@ -183,13 +183,19 @@ fn security(world: &World, machine: MachineId) -> Vec<String> {
         }
     }
     if settings.has_allowed_hosts() {
-        let hosts: Vec<String> = world.plan.nodes.machines().map(host_name).chain([CLIENT_HOST.into()]).collect();
-        flags.push(format!("--client-cert-allowed-hostname={}", hosts.join(",")));
-        flags.extend(
-            settings.has(machine, 63, 500).then(|| format!("--peer-cert-allowed-hostname={}", hosts.join(","))),
-        );
+        flags.push(format!("--client-cert-allowed-hostname={}", allowed_hosts(world)));
+        flags.extend(settings.has(machine, 63, 500).then(|| peer_names(world)));
     }
     flags
+}
+
+fn allowed_hosts(world: &World) -> String {
+    world.plan.nodes.machines().map(host_name).chain([CLIENT_HOST.into()]).collect::<Vec<_>>().join(",")
+}
+
+/// Returns the flag that limits the names in the peers' certificates.
+pub(crate) fn peer_names(world: &World) -> String {
+    format!("--peer-cert-allowed-hostname={}", allowed_hosts(world))
 }
 
 /// Returns the arguments that give a member these `flags`: as they are, as environment variables, or in a file.

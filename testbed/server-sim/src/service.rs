@@ -93,6 +93,10 @@ impl Unit {
         flags.extend(self.holds_version.then(|| "--hold-cluster-version".into()));
         flags.extend(self.replaces_itself.then(|| "--auto-replace".into()));
         flags.extend(self.adds_itself.then(|| "--auto-join".into()));
+        // Clients have the same CA, so only a name proves that a new member is one.
+        if self.adds_itself && world.settings.has_tls && !flags.contains(&flags::peer_names(world)) {
+            flags.push(flags::peer_names(world));
+        }
         flags.extend(self.requires_all.then(|| "--initial-cluster-require-all".into()));
         if self.is_pod {
             flags.extend(["--statefulset=sim/m", "--kubernetes-credentials-dir=/"].map(String::from));

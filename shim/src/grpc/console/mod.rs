@@ -9,7 +9,6 @@
 mod cluster;
 mod keys;
 mod leases;
-mod origin;
 mod rights;
 
 use std::sync::Arc;
@@ -27,7 +26,6 @@ use serde_json::{Value, json};
 use tokio::sync::{Notify, Semaphore};
 
 use self::cluster::Members;
-pub use self::origin::Origins;
 use self::rights::Rights;
 use super::gateway::{self, Gateway, SameOrigin};
 use super::status::to_grpc;
@@ -75,13 +73,12 @@ pub struct Console {
     services: Arc<Services>,
     gateway: Arc<Gateway>,
     /// `--enable-console`.
-    pub is_enabled: bool,
+    is_enabled: bool,
     connections: Arc<OpenConnections>,
     /// Notified when the statistics are created.
     has_load: Notify,
     members: Members,
     /// The check that stands in front of every route of the client port while the console is enabled.
-    pub origins: Origins,
     quota_bytes: i64,
     queries_free: Semaphore,
     scans_free: Arc<Semaphore>,
@@ -114,7 +111,7 @@ fn invalid(error: impl std::fmt::Display) -> Status {
 }
 
 /// Returns whether a path belongs to the console.
-fn serves(path: &str) -> bool {
+pub(super) fn serves(path: &str) -> bool {
     path == "/console" || path.starts_with("/console/")
 }
 
@@ -134,7 +131,6 @@ impl Console {
             connections,
             has_load: Notify::new(),
             members: Members::new(dialer),
-            origins: Origins::new(config),
             quota_bytes: config.quota_bytes,
             queries_free: Semaphore::new(QUERIES_MAX),
             scans_free: Arc::new(Semaphore::new(SCANS_MAX)),
@@ -164,7 +160,7 @@ impl Console {
         Arc::clone(self.load())
     }
 
-    /// Serves a request for one of the console's paths, which must have passed the check of [`Origins`].
+    /// Serves a request for one of the console's paths, which must have passed the check of its origin.
     pub async fn answer(self: Arc<Self>, request: Request<Body>) -> Response {
         let uri = request.uri().clone();
         let Some(path) = uri.path().strip_prefix("/console/") else {

@@ -13,6 +13,7 @@ use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, NamedGroup, ServerConfig};
 
 use super::TlsError;
+use super::hybrid::X25519MlKem768;
 use super::verifier::{TrustedCas, Verifier};
 use crate::config::tls::{FlagFile, Pair, TlsConfig};
 use crate::os::fs::{Metadata, fs};
@@ -42,7 +43,7 @@ impl FileStamps {
 )]
 pub fn provider() -> CryptoProvider {
     // A client sends a key share only for the first group, and P-384 costs many times as much as the others.
-    let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
+    let kx_groups = vec![&X25519MlKem768, ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
     CryptoProvider { kx_groups, ..ring::default_provider() }
 }
 
@@ -129,9 +130,12 @@ impl Loaded {
         client.resumption = Resumption::disabled();
 
         let mut servers = Vec::new();
-        for group in &provider.kx_groups {
+        for group in provider.kx_groups.iter().filter(|it| versions.iter().any(|v| it.usable_for_version(v.version))) {
             let Some(identity) = contents.identity.clone() else { break };
-            let provider = CryptoProvider { kx_groups: vec![*group], ..CryptoProvider::clone(&provider) };
+            // A client can list the hybrid group, and yet negotiate TLS 1.2.
+            let is_hybrid = group.name() == NamedGroup::X25519MLKEM768;
+            let kx_groups = if is_hybrid { provider.kx_groups[..3].to_vec() } else { vec![*group] };
+            let provider = CryptoProvider { kx_groups, ..CryptoProvider::clone(&provider) };
             let server = ServerConfig::builder_with_details(provider.into(), Arc::new(WallClock));
             let server = server.with_protocol_versions(&versions).map_err(unfit)?;
             let mut server = server.with_client_cert_verifier(verifier.clone()).with_cert_resolver(identity);

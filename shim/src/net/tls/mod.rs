@@ -8,6 +8,7 @@ mod auto_tls;
 mod certificate;
 mod check;
 mod files;
+mod hybrid;
 mod verifier;
 
 use std::io;

@@ -4,6 +4,8 @@
 //! unwind tables, and crashes at the few instructions where the compiler's are wrong.
 
 use std::ffi::c_void;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
@@ -29,16 +31,29 @@ pub(super) fn sample(
     started: oneshot::Sender<()>,
     canceled: &Receiver<()>,
 ) -> Result<Samples, String> {
+    let dir = create_temporary_dir()?;
     let samples = prepare().and_then(|()| count_stacks(host, duration, started, canceled)).map(with_frames);
     backtrace::clear_symbol_cache();
+    // A profiler that stops creates the file for the next one, in a static that is never dropped.
+    drop(std::fs::remove_dir_all(dir));
     samples
 }
 
-fn prepare() -> Result<(), String> {
-    // The library needs a temporary file. A container with a read-only root has only the second place.
+/// Creates the directory for the library's temporary files. Its path can be set only once in a process.
+fn create_temporary_dir() -> Result<PathBuf, String> {
+    // A container with a read-only root has only the second place.
     let mut places = [std::env::temp_dir(), PathBuf::from("/dev/shm")].into_iter();
-    let place = places.find(|dir| tempfile::tempfile_in(dir).is_ok()).ok_or("$TMPDIR is not writable")?;
-    let _ = tempfile::env::override_temp_dir(&place);
+    let fresh = places.find_map(|place| tempfile::tempdir_in(place).ok()).ok_or("$TMPDIR is not writable")?;
+    match tempfile::env::override_temp_dir(fresh.path()) {
+        Ok(()) => Ok(fresh.keep()),
+        Err(first) => {
+            let created = DirBuilder::new().mode(0o700).create(&first);
+            created.map_err(|error| format!("{}: {error}", first.display())).map(|()| first)
+        }
+    }
+}
+
+fn prepare() -> Result<(), String> {
     // The first sample loads the unwind tables. That allocates, so it must not interrupt a thread in the allocator: it
     // is raised here. At this frequency, the timer's interval is 0, which turns it off.
     let _profiler = ProfilerGuard::new(i32::MAX).map_err(|error| error.to_string())?;

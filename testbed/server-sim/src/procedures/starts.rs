@@ -133,6 +133,10 @@ impl Operator {
     pub(super) async fn auto_join_despite(self: &Rc<Self>, machine: MachineId, exits: &'static [&'static str]) -> Kept {
         let members = self.world.members();
         self.roll(&members, |unit| unit.adds_itself = true).await?;
+        // With neither certificates nor declared users, only root can add a member.
+        if self.world.plan.users.is_some() && !self.world.settings.has_tls {
+            self.add(&crate::flags::peer_url(&self.world, machine), false).await?;
+        }
         self.maybe_interrupt(machine);
         self.start(machine, Unit { adds_itself: true, exits, ..self.unit(&members).joining() });
         self.world.lock().tended.push(machine);

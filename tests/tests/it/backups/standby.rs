@@ -189,6 +189,11 @@ fn a_standby_follows_its_sources_users_and_only_root_takes_over() {
     let source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
     with_client(&source, async |client| client.user_add("root", "word", None).await).expect("it adds");
     let standby = standby_of(&source, 1, &["--standby-user=root:word"]);
+    let listed =
+        std::process::Command::new("ps").args(["-ww", "-o", "args=", "-p", &standby.pids()[0].to_string()]).output();
+    let listed = std::fs::read(format!("/proc/{}/cmdline", standby.pids()[0])).or(listed.map(|it| it.stdout));
+    let listed = String::from_utf8(listed.expect("it is in the process list")).expect("text");
+    assert!(listed.contains("--standby-of") && !listed.contains("root:word"), "{listed}");
     with_client(&source, async |client| {
         client.user_add("alice", "word", None).await.expect("it adds");
         client.user_grant_role("root", "root").await.expect("it grants");

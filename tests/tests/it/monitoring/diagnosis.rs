@@ -325,3 +325,30 @@ fn profiles_are_served_only_with_the_flag_and_not_on_metrics_ports() {
         assert!(get(&small, 0, "/debug/pprof/profile?seconds=1").contains("NOMEMORY"));
     }
 }
+
+#[test]
+fn the_trace_of_a_lock_names_its_key() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let (address, requests) = start_collector(&runtime, &[]);
+    let cluster = start_tracing(address);
+    runtime.block_on(async { client(&cluster, 0).await.lock("the-lock", None).await }).expect("a lock");
+    while !contains(&requests.recv_timeout(std::time::Duration::from_secs(60)).expect("an export"), b"the-lock/") {}
+}
+
+#[test]
+fn profiles_leave_no_temporary_file() {
+    if detcd_tests::etcd::lacks_linux("the open files of a process") {
+        return;
+    }
+    let cluster = start(1, "--enable-pprof");
+    for _ in 0..2 {
+        let mut response = Vec::new();
+        let mut stream =
+            Request::http10("GET /debug/pprof/profile?seconds=1").send_head(cluster.members()[0].client_port());
+        stream.read_to_end(&mut response).expect("a response");
+        assert!(contains(&response, b"\r\n\r\n\x1f\x8b"), "{}", response.escape_ascii());
+        let open = std::fs::read_dir(format!("/proc/{}/fd", cluster.pids()[0])).expect("it runs");
+        let mut files = open.flat_map(|fd| fd?.path().read_link()).filter(|file| file.exists());
+        assert_eq!(files.find(|it| it.starts_with(std::env::temp_dir()) && !it.starts_with(cluster.folder())), None);
+    }
+}

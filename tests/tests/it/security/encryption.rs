@@ -255,3 +255,28 @@ fn a_member_with_a_key_keeps_data_of_another_or_an_unknown_history() {
     wait_for("the newest to go", || !aside[3].exists());
     assert!(aside[1].exists() && aside[2].exists());
 }
+
+/// Without a quorum, a member cannot finish the rewrite.
+#[test]
+fn a_key_that_is_removed_too_early_is_kept_until_the_rewrite_is_complete() {
+    let mut cluster = prepare(2, &[]);
+    let flag = set_keys(&mut cluster, &[1]);
+    cluster.start_all().unwrap();
+    write(&cluster);
+    wait_for_key(&cluster, 1);
+    cluster.kill(1);
+    let (dir, kept) = (cluster.members()[0].data_dir(), cluster.members()[0].data_dir().join("former-keys"));
+    for key in [2, 3] {
+        write_keys(&cluster, &[key]);
+        let id = MasterKey::new(&[key; 32]).id().to_string();
+        wait_for("the change", || metric(&cluster, 0, "detcd_encryption_status", &[&id, "rewriting"]) > 0.0);
+    }
+    cluster.kill(0);
+    assert!(kept.exists() && !contains(&kept, "\u{1}\u{1}\u{1}\u{1}\u{1}\u{1}"));
+    let verified = Command::new(launch::detcd()).arg("verify").arg(dir).arg(flag).output().unwrap();
+    assert!(verified.status.success(), "{verified:?}");
+    cluster.start_all().unwrap();
+    wait_for_key(&cluster, 3);
+    wait_for("the removal of the former keys", || !kept.exists());
+    restart_and_read(&mut cluster);
+}

@@ -1,5 +1,6 @@
 //! Tests authentication, authorization and the audit log on real members with certificates and users.
 
+mod bypasses;
 mod certificate_verdicts;
 mod certificates;
 pub mod encryption;

@@ -13,8 +13,12 @@ use super::*;
 use detcd_tests::certificates::{Authority, Identity};
 
 /// Returns the status of `/health`, or `None` if either side rejects the other.
-#[expect(deprecated, reason = "as the server")]
 async fn ask(port: u16, trusted: &Authority, shown: Option<&Identity>) -> Option<u16> {
+    send(port, trusted, shown, http1::Request::http10("GET /health")).await
+}
+
+#[expect(deprecated, reason = "as the server")]
+async fn send(port: u16, trusted: &Authority, shown: Option<&Identity>, request: http1::Request) -> Option<u16> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(trusted.pem().as_bytes()).expect("a certificate")).expect("a root");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -31,7 +35,7 @@ async fn ask(port: u16, trusted: &Authority, shown: Option<&Identity>) -> Option
     let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
     let name = ServerName::try_from("127.0.0.1").expect("an address");
     let stream = TlsConnector::from(Arc::new(client)).connect(name, stream).await.ok()?;
-    Some(exchange(stream, http1::Request::http10("GET /health")).await?.status)
+    Some(exchange(stream, request).await?.status)
 }
 
 fn write(folder: &Path, name: &str, text: &str) -> String {
@@ -139,5 +143,36 @@ async fn a_port_that_is_named_with_tls_and_without_has_both() {
     assert_eq!(value(&plan.channel(0).await, "nothing").await, None);
     assert!(ask(port, &ours, Some(&ours.name("app"))).await.is_some());
     assert_eq!(ask(port, &ours, None).await, None);
+    stop(member).await;
+}
+
+/// Without the header `Accept`, etcd's gateway took a request for one of the user in the member's own certificate.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_certificate_names_the_user_of_a_gateway_request_whatever_it_accepts() {
+    let (ours, mut plan) = (Authority::new("ours"), Plan::new(1));
+    let port = plan.client_ports[0];
+    let own = ours.sign(&["127.0.0.1"], |it| it.distinguished_name.push(rcgen::DnType::CommonName, "root"));
+    let flags = ours.flags(plan.cluster.folder(), &[""], &own).join(" ");
+    plan.more = format!("{flags} --listen-client-urls https://127.0.0.1:{port} --bcrypt-cost 4");
+    let member = plan.start(0).await;
+    ready(&member).await;
+    let nameless = ours.name("");
+    let post = async |shown, path: &str, fields, body| {
+        send(port, &ours, Some(shown), http1::Request::http10(&format!("POST /v3/{path}")).fields(fields).body(body))
+            .await
+    };
+    for (path, body) in [
+        ("auth/user/add", r#"{"name":"root","password":"pw"}"#),
+        ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
+        ("auth/enable", "{}"),
+    ] {
+        let begun = std::time::Instant::now();
+        while post(&nameless, path, "", body).await != Some(200) {
+            assert!(begun.elapsed() < TIMEOUT, "{path} fails");
+        }
+    }
+    for (shown, fields) in [&nameless, &own].into_iter().flat_map(|it| [(it, ""), (it, "Accept: */*\r\n")]) {
+        assert_eq!(post(shown, "kv/range", fields, r#"{"key":"YQ=="}"#).await, Some(400), "{fields}");
+    }
     stop(member).await;
 }

@@ -171,16 +171,26 @@ pub(super) async fn peer_cas(drill: &Drill) -> DrillResult {
     members.start_pair(&format!("{flags} --peer-auto-tls")).await
 }
 
-/// `--auto-join` warns if the peer port trusts the clients' CA, and requires no name.
-pub(super) async fn shared_ca(drill: &Drill) -> DrillResult {
-    let members = Members::with_tls(drill);
-    let [machine] = machines();
+/// A member refuses flags that promise a check which it could not make: `--auto-join` with a peer port that asks for
+/// less than the client port, and a CRL without a CA.
+pub(super) async fn unsafe_flags(drill: &Drill) -> DrillResult {
+    let (members, [machine]) = (Members::with_tls(drill), machines());
     members.provision(machine, "other.crt", pki::Authority::new(102, KeyKind::Ed25519, false).pem());
-    let flags =
-        format!("{FOR_CLIENTS} {FOR_PEERS} --trusted-ca-file=/ca.crt --peer-trusted-ca-file=/ca.crt --auto-join");
-    for more in ["", "--auto-join=false", "--peer-cert-allowed-cn=member", "--peer-trusted-ca-file=/other.crt"] {
-        members.start(machine, &format!("{flags} {more}")).await?;
-        check_equal(&format!("the warnings up to `{more}`"), members.logged("trusts the clients' CA").len(), 1)?;
+    let (joins, names) = ("--auto-join --trusted-ca-file=/ca.crt", "--client-cert-allowed-cn=app");
+    for (flags, cause) in [
+        (joins.into(), "--auto-join: "),
+        (format!("{joins} --peer-trusted-ca-file=/ca.crt"), ""),
+        (format!("{joins} {names} --peer-trusted-ca-file=/ca.crt"), "--auto-join: "),
+        (format!("{joins} {names} --peer-trusted-ca-file=/ca.crt --peer-cert-allowed-cn=member"), ""),
+        (format!("{joins} {names} --peer-trusted-ca-file=/other.crt"), ""),
+        ("--client-crl-file=/ca.crl".into(), "is required to enforce --client-crl-file"),
+        ("--peer-crl-file=/ca.crl".into(), "is required to enforce --peer-crl-file"),
+    ] {
+        let flags = format!("{FOR_CLIENTS} {FOR_PEERS} {flags}");
+        match cause {
+            "" => members.start(machine, &flags).await?,
+            cause => members.start_in_vain(machine, &flags, cause).await?,
+        }
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ pub(super) const DRILLS: &[(&str, Body)] = drills![
     files::key_command,
     files::live_copy,
     accounts::declared_users,
-    certificates::shared_ca,
+    certificates::unsafe_flags,
     rescue::undelete,
     rescue::migration,
     rescue::reconcile,
@@ -54,4 +54,6 @@ pub(super) const DRILLS: &[(&str, Body)] = drills![
     failover::stranded_member,
     standby::takeover,
     standby::lost_source,
+    accounts::older_files,
+    accounts::proven_joins,
 ];

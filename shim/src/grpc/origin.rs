@@ -1,4 +1,4 @@
-//! Keeps pages of other sites from using an operator's browser, and its client certificate, against the member.
+//! Keeps pages of other sites from using an operator's browser, and its client certificate, against the client port.
 
 use std::net::IpAddr;
 
@@ -6,11 +6,14 @@ use detcd_wire::grpc::{Code, Status};
 use detcd_wire::{Call, Transport};
 
 use crate::config::Config;
+use crate::config::security::ALL;
 use crate::logging::limited;
 use crate::net::cors::without_port;
 
-/// The origins and host names that the flags name. A wildcard matches nothing here.
+/// The origins and host names that the flags name.
 pub struct Origins {
+    /// Whether `--cors` has the wildcard, which does not count with the console.
+    allows_all: bool,
     origins: Vec<String>,
     hosts: Vec<String>,
 }
@@ -30,7 +33,8 @@ impl Origins {
     pub fn new(config: &Config) -> Origins {
         let advertised = config.advertise_client_urls.iter().map(|url| url.host().to_string());
         let hosts = advertised.chain(config.access.hosts.iter().cloned()).chain(["localhost".into()]).collect();
-        Origins { origins: config.access.origins.clone(), hosts }
+        let origins = config.access.origins.clone();
+        Origins { allows_all: !config.has_console && origins.iter().any(|it| it == ALL), origins, hosts }
     }
 
     /// Checks an HTTP request to any path.
@@ -40,7 +44,7 @@ impl Origins {
             field: &field,
             host: field("host").or(request.uri().authority().map(|it| it.as_str().as_bytes())).unwrap_or_default(),
             is_get: matches!(*request.method(), http::Method::GET | http::Method::HEAD),
-            is_for_console: super::serves(request.uri().path()),
+            is_for_console: super::console::serves(request.uri().path()),
             is_tls: request.extensions().get::<Transport>().is_some_and(|transport| transport.is_tls),
         })
     }
@@ -72,13 +76,19 @@ impl Origins {
         let field = |name| (head.field)(name).map(|value| str::from_utf8(value).unwrap_or_default());
         let (site, origin) = (field("sec-fetch-site"), field("origin"));
         let host = || str::from_utf8(head.host).unwrap_or_default();
-        let is_same_origin = match (site, origin) {
-            (None, None) => return None,
+        if site.is_none() && origin.is_none() || self.allows_all && !head.is_for_console {
+            return None;
+        }
+        let own_scheme = origin.and_then(|it| it.split_once("://")).filter(|(_, it)| it.eq_ignore_ascii_case(host()));
+        let is_same_origin = match (site, own_scheme) {
             // The browser's own verdict is right even behind a proxy that rewrites `Host`.
             (Some(site), _) => site == "same-origin",
-            (None, Some(origin)) => origin
-                .split_once("://")
-                .is_some_and(|(scheme, page)| page.eq_ignore_ascii_case(host()) && !(head.is_tls && scheme == "http")),
+            (None, None) => false,
+            // WebSocket libraries send the server's own origin. No page can change the user agent of a WebSocket.
+            (None, Some(_)) if field("upgrade").is_some() && !field("user-agent").is_some_and(is_browser) => {
+                return None;
+            }
+            (None, Some((scheme, _))) => !(head.is_tls && scheme == "http"),
         };
         let only_reads = head.is_get && field("upgrade").is_none();
         // Following a link is allowed, because the linking site cannot read the document.
@@ -88,9 +98,7 @@ impl Origins {
             return None;
         }
         if !is_same_origin {
-            return Some(
-                "with --enable-console, another origin has access only if --cors names it, and never to /console/",
-            );
+            return Some("a page of another origin has access only if --cors names it, and never to /console/");
         }
         // By DNS rebinding, another site can give its own name to this member's address. The console's files are
         // served under any name, so that the page can show this error.
@@ -99,4 +107,8 @@ impl Origins {
         let is_allowed = head.is_tls || is_known || only_reads && head.is_for_console;
         (!is_allowed).then_some("to use this host name without TLS, add it to --host-whitelist")
     }
+}
+
+fn is_browser(user_agent: &str) -> bool {
+    user_agent.starts_with("Mozilla/")
 }
