@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 
 use detcd_core::clones::Presence;
 use detcd_core::config::RELEASE;
@@ -23,6 +24,8 @@ pub struct MemberStatus {
     pub commit: u64,
     pub applied: u64,
     pub is_disk_full: bool,
+    /// The number of damaged values that await repair.
+    pub damaged_values: u64,
     /// `None` until the member keeps statistics.
     pub usage: Option<Usage>,
     /// `None` before the first measurement.
@@ -119,6 +122,7 @@ impl MemberStatus {
             commit: status.commit.max(view.applied()).0,
             applied: view.applied().0,
             is_disk_full: status.is_disk_full,
+            damaged_values: published.damaged_values.load(Ordering::Relaxed),
             usage: *published.usage.lock().unwrap_or_else(PoisonError::into_inner),
             memory: *published.memory.lock().unwrap_or_else(PoisonError::into_inner),
             is_leaderless: status.leader == NodeId(0),

@@ -37,8 +37,9 @@ impl Load {
         while let Ok(leader) =
             status.wait_for(|now| now.leader != NodeId(0) && now.term.0 != term).await.map(|now| *now)
         {
+            let before_start = term == 0 && leader.leader != leader.member;
             term = leader.term.0;
-            let election = Election { time: self.unix_time(), term, leader: leader.leader.to_string() };
+            let election = Election { time: self.unix_time(), before_start, term, leader: leader.leader.to_string() };
             push_bounded(&self.elections, election, EVENTS_MAX);
         }
     }

@@ -89,6 +89,8 @@ pub struct SlowRequest {
 #[derive(Clone, Serialize)]
 pub struct Election {
     time: u64,
+    /// Whether the member found this leader in office at its start. `time` is then only an upper bound.
+    before_start: bool,
     term: u64,
     /// The member ID.
     leader: String,
@@ -243,7 +245,10 @@ fn host_name(host: Option<IpAddr>) -> String {
 }
 
 fn truncated(text: String) -> String {
-    text[..text.floor_char_boundary(REQUEST_TEXT_BYTES_MAX)].to_string()
+    if text.len() <= REQUEST_TEXT_BYTES_MAX {
+        return text;
+    }
+    format!("{}...", &text[..text.floor_char_boundary(REQUEST_TEXT_BYTES_MAX - "...".len())])
 }
 
 fn push_bounded<T>(queue: &Mutex<VecDeque<T>>, item: T, items_max: usize) {

@@ -225,7 +225,7 @@ fn a_user_sees_only_the_keys_counts_and_leases_that_it_may_read() {
         member.put(key, lease);
     }
     member.enable_auth(&[("READ", "a/", "a0"), ("READ", "a/l", "a/m"), ("READ", "b/1", ""), ("WRITE", "w/", "w0")]);
-    for call in ["cluster", "charts", "load", "tree", "versions", "leases", "locks"] {
+    for call in ["cluster", "charts", "load", "tree", "versions", "leases", "lease", "locks", "lock"] {
         assert_eq!(member.try_call(call, json!({})), Err(400), "{call}");
     }
     member.log_in("app");
@@ -241,10 +241,21 @@ fn a_user_sees_only_the_keys_counts_and_leases_that_it_may_read() {
     assert_eq!(column(&leases["leases"], "key_count"), json!([2, 1]));
     assert_eq!(column(&locks["locks"], "prefix"), json!([base64("a/lock/")]));
     assert_eq!(column(&locks["locks"][0]["contenders"], "id"), json!(["0000000000000002", "0000000000000001"]));
+    let lease = |id: &str, from: &str| member.call("lease", json!({"lease": id, "from": base64(from)}));
+    assert_eq!(column(&lease("1", "a0")["leases"], "keys"), json!([[base64("b/1")]]));
+    assert_eq!(lease("3", "")["leases"], json!([]));
+    assert_eq!(member.call("lock", json!({"key": base64("b/")}))["locks"], json!([]));
+    assert_eq!((&tree["restricted"], &tree["read_only"]), (&json!(true), &json!("permission")));
     member.log_in("root");
     let leases = &member.call("leases", json!({"lease": "2"}))["leases"];
     assert_eq!(column(leases, "key_count"), json!([1, 1, 0]));
     assert!(leases[0]["client"]["address"].is_string() && leases[0]["left_s"].as_i64() > Some(0), "{leases}");
+    member.call("v3/kv/deleterange", json!({"key": base64("b/"), "range_end": base64("b0")}));
+    member.log_in("app");
+    assert_eq!(
+        ["b/1", "b/3"].map(|key| member.call("tree", json!({"key": base64(key)}))["deleted"].take()),
+        [true, false]
+    );
     member.token = Some("expired.1".into());
     assert_eq!((member.call("session", json!({})), member.try_call("tree", json!({}))), (Value::Null, Err(401)));
 }

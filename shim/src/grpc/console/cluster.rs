@@ -105,6 +105,7 @@ impl Console {
                 "lag": reached.and_then(|reached| reached.lag),
                 "round_trip_s": reached.and_then(|reached| reached.round_trip).map(|time| time.as_secs_f64()),
                 "disk_full": status.is_some_and(|status| status.is_disk_full),
+                "damaged_values": status.map_or(0, |status| status.damaged_values),
                 "leaderless": status.is_some_and(|status| status.is_leaderless),
                 "rejected_peer": rejected_peer,
                 "memory": status.and_then(|status| status.memory).filter(|_| is_root),

@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::RangeRequest;
+use detcd_core::types::NodeId;
 use serde_json::{Value, json};
 
 use super::Query;
@@ -16,7 +17,7 @@ const PAGE_BYTES_MAX: usize = 256 << 10;
 const VERSIONS_MAX: usize = 50;
 
 /// Lists the readable keys that start with `query.key`, from `query.from` on. Keys with a further slash are grouped.
-pub fn tree(rights: &Rights, query: &Query) -> Result<Value, Status> {
+pub fn tree(rights: &Rights, member: NodeId, query: &Query) -> Result<Value, Status> {
     let all = Span::prefix(&query.key);
     let mut cursor = End::Before((&query.from).max(&all.start).clone());
     let (mut entries, mut bytes, mut next) = (Vec::new(), 0, None);
@@ -42,7 +43,32 @@ pub fn tree(rights: &Rights, query: &Query) -> Result<Value, Status> {
     let ranges = rights.within(all.clone()).map(|part| part.request());
     let ranges: Value =
         ranges.map(|it| json!({"key": STANDARD.encode(it.key), "range_end": STANDARD.encode(it.range_end)})).collect();
-    Ok(json!({"entries": entries, "next": next, "count": rights.count(all)?, "ranges": ranges}))
+    Ok(json!({
+        "entries": entries,
+        "next": next,
+        "count": rights.count(all.clone())?,
+        "ranges": ranges,
+        "restricted": rights.permits(&all).is_err(),
+        "deleted": is_deleted(rights, &query.key),
+        "read_only": read_only(rights, member, &all),
+    }))
+}
+
+/// Returns whether `key` is readable, and its history ends with a deletion.
+fn is_deleted(rights: &Rights, key: &[u8]) -> bool {
+    rights.permits(&Span::new(key, b"")).is_ok()
+        && rights.view.versions(key).next().is_some_and(|record| record.is_tombstone())
+}
+
+/// Returns why the caller cannot edit any key in `span` through `member`, if that is so.
+fn read_only(rights: &Rights, member: NodeId, span: &Span) -> Option<&'static str> {
+    if rights.view.standby().is_some() {
+        Some("standby")
+    } else if rights.view.is_learner(member) {
+        Some("learner")
+    } else {
+        (!rights.may_edit_within(span)).then_some("permission")
+    }
 }
 
 fn first_key(rights: &Rights, span: Span) -> Result<Option<Bytes>, Status> {
@@ -56,8 +82,9 @@ fn first_key(rights: &Rights, span: Span) -> Result<Option<Bytes>, Status> {
 
 /// Lists the versions of `query.key` up to `query.revision`, newest first, as a watch would show them. Version 0 is a
 /// deletion.
-pub fn versions(rights: &Rights, query: &Query) -> Result<Value, Status> {
-    rights.permits(&Span::new(&query.key, b""))?;
+pub fn versions(rights: &Rights, member: NodeId, query: &Query) -> Result<Value, Status> {
+    let span = Span::new(&query.key, b"");
+    rights.permits(&span)?;
     let (view, newest) = (&rights.view, query.revision.unwrap_or(i64::MAX));
     let mut records = view.versions(&query.key).skip_while(|record| record.at().revision > newest);
     let page = records.by_ref().take(VERSIONS_MAX);
@@ -69,5 +96,6 @@ pub fn versions(rights: &Rights, query: &Query) -> Result<Value, Status> {
         "next": records.next().map(|record| record.at().revision),
         "newest": view.versions(&query.key).next().map(|record| record.at().revision),
         "compacted": view.compacted(),
+        "read_only": read_only(rights, member, &span),
     }))
 }

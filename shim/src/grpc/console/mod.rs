@@ -9,6 +9,7 @@
 mod cluster;
 mod keys;
 mod leases;
+mod locks;
 mod rights;
 
 use std::sync::Arc;
@@ -91,13 +92,15 @@ struct Query {
     /// A key or a prefix.
     #[serde(deserialize_with = "from_base64")]
     key: Bytes,
-    /// The first key of a page.
+    /// The first key of a page, or its first lock.
     #[serde(deserialize_with = "from_base64")]
     from: Bytes,
     /// The newest revision of a page.
     revision: Option<i64>,
-    /// The first lease of a page, in hexadecimal.
+    /// A lease, or the first lease of a page, in hexadecimal.
     lease: String,
+    /// The number of a lock's contenders before a page.
+    place: u32,
     /// Whether to omit the time left of leases, for which the leader must be asked.
     skip_ttl: bool,
 }
@@ -233,16 +236,21 @@ impl Console {
         let body = self.gateway.bodies.first_object(body).await?;
         let query: Query = body.as_deref().map_or(Ok(Query::default()), serde_json::from_slice).map_err(invalid)?;
         let _permit = self.queries_free.acquire().await.expect("this semaphore is never closed");
+        let member = calls.status().member;
         match call {
             "load" | "charts" if calls.view().permits_backup(&caller).is_err() => {
                 Err(refuse(api::Status::PermissionDenied))
             }
             "load" => Ok(json!(self.load().report(self.connections.by_host()).await)),
             "charts" => Ok(json!(recent(&self.load().points))),
-            "tree" => self.scan(metadata, move |rights| keys::tree(rights, &query)).await.map_err(refuse),
-            "versions" => self.scan(metadata, move |rights| keys::versions(rights, &query)).await.map_err(refuse),
-            "leases" => self.leases(metadata, leases::before(&query.lease)?, query.skip_ttl).await.map_err(refuse),
-            "locks" => self.locks(metadata, query.skip_ttl).await.map_err(refuse),
+            "tree" => self.scan(metadata, move |rights| keys::tree(rights, member, &query)).await.map_err(refuse),
+            "versions" => {
+                self.scan(metadata, move |rights| keys::versions(rights, member, &query)).await.map_err(refuse)
+            }
+            "leases" => self.leases(metadata, leases::parse_id(&query.lease)?, query.skip_ttl).await.map_err(refuse),
+            "lease" => self.lease(metadata, leases::parse_id(&query.lease)?, query).await.map_err(refuse),
+            "locks" => self.locks(metadata, query).await.map_err(refuse),
+            "lock" => self.lock(metadata, query).await.map_err(refuse),
             _ => Err(Status::new(Code::NotFound, "Not Found")),
         }
     }

@@ -43,6 +43,11 @@ impl Span {
         matches!(&self.end, End::Before(end) if *end <= self.start)
     }
 
+    /// Returns the keys that are in both spans.
+    fn common(&self, other: &Span) -> Span {
+        Span { start: (&self.start).max(&other.start).clone(), end: (&self.end).min(&other.end).clone() }
+    }
+
     /// Returns the request for all keys of the span.
     pub fn request(&self) -> pb::RangeRequest {
         let range_end = if let End::Before(end) = &self.end { end.clone() } else { Bytes::from_static(&[0]) };
@@ -63,7 +68,7 @@ impl Rights {
     pub fn of(view: StoreView, caller: &Caller) -> Result<Rights, Status> {
         view.permits(caller, &Request::Status(pb::StatusRequest {}))?;
         let mut rights = Rights { caller: view.auth().identify(caller), view, readable: Vec::new() };
-        let mut granted = if rights.is_root() { vec![Span::prefix(b"")] } else { rights.granted() };
+        let mut granted = rights.granted(Type::Read);
         granted.sort();
         for span in granted.into_iter().filter(|span| !span.is_empty()) {
             rights.permits(&span)?;
@@ -75,7 +80,11 @@ impl Rights {
         Ok(rights)
     }
 
-    fn granted(&self) -> Vec<Span> {
+    /// Returns the ranges in which the caller has the permission `wanted`, which is to read or to write.
+    fn granted(&self, wanted: Type) -> Vec<Span> {
+        if self.is_root() {
+            return vec![Span::prefix(b"")];
+        }
         let Caller::User { name, .. } = &self.caller else { return Vec::new() };
         let permissions = self.view.auth().user(name).into_iter().flat_map(|user| &user.roles).flat_map(|role| {
             let request = ReadRequest::RoleGet(pb::AuthRoleGetRequest { role: role.clone() });
@@ -84,8 +93,8 @@ impl Rights {
                 _ => Vec::new(),
             }
         });
-        let reads = [Type::Read, Type::Readwrite].map(i32::from);
-        permissions.filter(|it| reads.contains(&it.perm_type)).map(|it| Span::new(&it.key, &it.range_end)).collect()
+        let types = [wanted, Type::Readwrite].map(i32::from);
+        permissions.filter(|it| types.contains(&it.perm_type)).map(|it| Span::new(&it.key, &it.range_end)).collect()
     }
 
     /// Returns whether the caller has the root role, or auth is disabled.
@@ -110,11 +119,12 @@ impl Rights {
 
     /// Returns the parts of `span` that the caller may read, in order.
     pub fn within(&self, span: Span) -> impl Iterator<Item = Span> {
-        let common = move |it: &Span| Span {
-            start: (&it.start).max(&span.start).clone(),
-            end: (&it.end).min(&span.end).clone(),
-        };
-        self.readable.iter().map(common).filter(|part| !part.is_empty())
+        self.readable.iter().map(move |it| it.common(&span)).filter(|part| !part.is_empty())
+    }
+
+    /// Returns whether the caller may both read and write some key in `span`, as a compare-and-put requires.
+    pub fn may_edit_within(&self, span: &Span) -> bool {
+        self.granted(Type::Write).iter().any(|writable| self.within(writable.common(span)).next().is_some())
     }
 
     /// Authorizes and executes a range request.
