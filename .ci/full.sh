@@ -495,9 +495,10 @@ section_macos() {
         cargo-zigbuild clippy --locked --workspace --all-targets --target $target -- -D warnings
 }
 
-# The console's lints, types and committed bundle, and its pages in a browser.
+# The console's lints, types and committed bundle, and its pages in Chromium and Firefox.
 section_console() {
     needs_browser
+    command -v firefox-esr >/dev/null || apt_install firefox-esr
     shim/console/run check
     programs
     shim/console/run test target/debug/detcd

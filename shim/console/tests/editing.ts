@@ -36,6 +36,18 @@ async function finish(button: string) {
   await page.getByRole("button", { name: "Cancel" }).waitFor({ state: "detached" });
 }
 
+/** Lets the next write reach the member, and then fails it. Playwright cannot repeat a request's body in Firefox. */
+const loseNextResponse = () =>
+  page.evaluate(() => {
+    const send = window.fetch;
+    window.fetch = async (url, options) => {
+      const response = await send(url, options);
+      if (!`${url}`.endsWith("kv/txn")) return response;
+      window.fetch = send;
+      throw new TypeError("connection reset");
+    };
+  });
+
 const TRICKY = String.raw`{"id":12345678901234567890,"a":1.0,"a":-0E+0,"s":"\u00e9\/ \"{,:\\","e":{},"l":[[],null]}`;
 
 test("a value that is opened and not changed keeps its bytes", () => {
@@ -104,7 +116,7 @@ test("broken JSON is saved only after a warning, which confirms no other text an
 
 test("each write whose response is lost says that it may apply, and a retry does not apply it twice", async () => {
   const writeTwice = async (action: string, value?: string) => {
-    await page.route("**/kv/txn", (route) => route.fetch().then(() => route.abort("connectionreset")), { times: 1 });
+    await loseNextResponse();
     await click(action);
     await warning(new RegExp(`This ${action} .* may still apply`, "i")).waitFor();
     assert.equal(await stored("/lost"), value);
@@ -134,7 +146,7 @@ test("a save that is forced after a conflict says that it may apply if its respo
   await client.put("/forced", "theirs");
   await click("Save");
   await warning("Nothing was changed").waitFor();
-  await page.route("**/kv/txn", (route) => route.fetch().then(() => route.abort("connectionreset")), { times: 1 });
+  await loseNextResponse();
   await click("Save anyway");
   await warning("may still apply").waitFor();
   assert.equal(await warning(/Nothing was changed|this one was not/).count(), 0);

@@ -6,19 +6,29 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { type IncomingMessage, request } from "node:http";
 import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { json } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
-import { type Page, chromium } from "playwright-core";
+import { type Page, chromium, firefox } from "playwright-core";
 
 export const DETCD = process.env.DETCD!;
 export const PASSWORD = "demo";
 export const base64 = (bytes: string | Buffer) => Buffer.from(bytes).toString("base64");
 export const median = (values: number[]) => values.toSorted((a, b) => a - b)[values.length >> 1];
 export const run = async (program: string, args: string[]) => (await promisify(execFile)(program, args)).stdout;
-export const launch = () => chromium.launch({ executablePath: process.env.CHROMIUM });
+
+const executablePath = process.env.BROWSER_PATH!;
+/** Playwright presents a client certificate through a proxy. */
+const firefoxUserPrefs = { "network.proxy.allow_hijacking_localhost": true };
+const isFirefox = basename(executablePath).startsWith("firefox");
+// The channel drives a stock Firefox by WebDriver BiDi. That keeps playwright-core at 1.64: later versions send
+// `emulation.setMediaFeaturesOverride`, which Firefox 157 does not have yet.
+export const launch = () =>
+  isFirefox
+    ? firefox.launch({ executablePath, channel: "moz-firefox", firefoxUserPrefs })
+    : chromium.launch({ executablePath });
 
 /** Returns the range of a prefix that ends with a slash, or of all keys. */
 export const under = (prefix: string) => ({
@@ -169,6 +179,8 @@ export function steps(page: Page) {
   return {
     region,
     shows: (name: string, text: string | RegExp) => region(name).filter({ hasText: text }).waitFor(),
+    /** Goes back in the history. Playwright's own call waits for a load that Firefox does not report. */
+    back: () => page.evaluate(() => history.back()),
     click: (name: string) => page.getByRole("button", { name, exact: true }).click(),
   };
 }
