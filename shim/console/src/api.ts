@@ -15,15 +15,28 @@ export interface KeyValue {
   value?: string;
   mod_revision: string;
   lease?: string;
+  /** Set by `get` if the member cannot read the value. The lease is then unknown, too. */
+  isUnreadable?: true;
 }
-export interface WatchEvent {
-  type?: "DELETE";
-  kv: KeyValue;
+export interface WatchResponse {
+  header: { revision: string };
+  watch_id: string;
+  created?: true;
+  compact_revision?: string;
+  events?: { type?: "DELETE"; kv: KeyValue }[];
 }
 export interface KeyRange {
   key: string;
   range_end: string;
 }
+
+/** The reasons for which the member would refuse a write. */
+export const READ_ONLY = {
+  permission: "Read-only: you have no permission to write here.",
+  standby: "Read-only: this cluster is a standby.",
+  learner: "Read-only: this member is a learner. Open a voting member.",
+};
+export type ReadOnly = keyof typeof READ_ONLY | null;
 
 const TIMEOUT_MS = 15_000;
 const SESSION_ENDED = /invalid auth token|revision of auth store is old|user name is empty/;
@@ -38,7 +51,7 @@ export class UnknownOutcome extends Error {}
 const explain = (message: string) =>
   /not supported for learner/.test(message)
     ? "This member is a learner, which only serves reads. Open a voting member."
-    : message;
+    : message.replace(/^rpc error: .* desc = /, "");
 
 function noResponse(error: Error): never {
   throw new UnknownOutcome(
@@ -81,7 +94,17 @@ export async function call<T>(path: string, request: object = {}, timeoutMs = TI
 
 /** Reads a key from this member's own state, so that it works without a quorum. */
 export async function get(key: Bytes, revision: number): Promise<KeyValue | undefined> {
-  return (await call<{ kvs?: KeyValue[] }>("v3/kv/range", { key: btoa(key), revision, serializable: true })).kvs?.[0];
+  const request = { key: btoa(key), revision, serializable: true };
+  const range = async (keys_only: boolean) =>
+    (await call<{ kvs?: KeyValue[] }>("v3/kv/range", { ...request, keys_only })).kvs?.[0];
+  try {
+    return await range(false);
+  } catch (error) {
+    // The response for a large damaged value is cut off, and has no message.
+    if (!(error instanceof UnknownOutcome)) throw error;
+    const kv = await range(true);
+    return kv && { ...kv, isUnreadable: true };
+  }
 }
 
 /** Puts a value, or deletes the key for `null`, only if the key is still at `base`. A put keeps its lease, if any. */
@@ -106,28 +129,25 @@ export async function compareAndWrite(name: Bytes, base: KeyValue | undefined, v
   return { succeeded: !!response.succeeded || isAlreadySo, current };
 }
 
-/** Watches ranges until the stream ends. `onResponse` gets the events and the size of each response. */
-export async function watch(
-  ranges: KeyRange[],
-  signal: AbortSignal,
-  onResponse: (events: WatchEvent[], bytes: number) => void,
-) {
-  const response = await post(
-    "v3/watch",
-    ranges.map((range) => JSON.stringify({ create_request: range })).join("\n"),
-    signal,
-  );
-  const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
-  for (let rest = "", chunk; !(chunk = await reader.read()).done;) {
-    const lines = chunk.value.split("\n");
-    lines[0] = rest + lines[0];
-    rest = lines.pop()!;
-    for (const line of lines) {
-      const { result, error } = JSON.parse(line);
-      if (error || result.canceled)
-        throw new Error(explain(error?.message ?? result.cancel_reason ?? "The watch was cancelled."));
-      onResponse(result.events ?? [], line.length);
+/** Creates watchers, and yields each response with its size. A cancellation throws, unless it is for a compaction. */
+export async function* watch(requests: object[], signal: AbortSignal): AsyncGenerator<[WatchResponse, number]> {
+  const body = requests.map((create_request) => JSON.stringify({ create_request })).join("\n");
+  const reader = (await post("v3/watch", body, signal)).body!.pipeThrough(new TextDecoderStream()).getReader();
+  try {
+    for (let rest = "", chunk; !(chunk = await reader.read().catch(noResponse)).done;) {
+      const lines = chunk.value.split("\n");
+      lines[0] = rest + lines[0];
+      rest = lines.pop()!;
+      for (const line of lines) {
+        const { result, error } = JSON.parse(line);
+        if (error || (result.canceled && !result.compact_revision))
+          throw new Error(explain(error?.message ?? result.cancel_reason ?? "The watch was cancelled."));
+        yield [result, line.length];
+      }
     }
+  } finally {
+    // A stream that has failed rejects this with its error.
+    reader.cancel().catch(() => {});
   }
 }
 

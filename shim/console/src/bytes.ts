@@ -23,15 +23,21 @@ export function toText(bytes: Bytes): string | undefined {
 /** Writes invisible characters, which could make one name look like another, as `\xNN`. */
 export const visible = (text: string) => text.replace(/[\p{C}\p{Zl}\p{Zp}]/gu, (char) => escapeAll(fromText(char)));
 
-/** Returns a key as one line of text. Backslashes and bytes that are not visible text become `\xNN`. */
+/** Returns a key as one line of text: as it is if that parses as the key, and otherwise with `\xNN`. */
 export function showKey(key: Bytes): string {
+  const text = toText(key);
+  if (text !== undefined && visible(text) === text && !hasEscapes(text)) return text;
   const escaped = key.replace(/\\/g, escapeAll);
   return visible(toText(escaped) ?? escaped.replace(/[^ -~]/g, escapeAll));
 }
 
-/** Replaces each `\xNN` with its byte. */
+/** Returns whether there are backslashes, and each begins the `\xNN` of a backslash or a byte beyond visible ASCII. */
+export const hasEscapes = (text: string) =>
+  text.includes("\\") && !/\\(?!x(5[cC]|7[fF]|[0189a-fA-F][\da-fA-F]))/.test(text);
+
+/** Replaces each `\xNN` with its byte, unless some backslash shows that they are meant as typed, as in `C:\dir\x86`. */
 export const unescapeKey = (bytes: Bytes): Bytes =>
-  bytes.replace(/\\x([0-9a-f]{2})/gi, (_, digits) => fromDigits(digits));
+  hasEscapes(bytes) ? bytes.replace(/\\x(..)/g, (_, digits) => fromDigits(digits)) : bytes;
 
 /** The inverse of `showKey`. */
 export const parseKey = (text: string) => unescapeKey(fromText(text));

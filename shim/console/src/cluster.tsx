@@ -23,6 +23,7 @@ export interface Member {
   lag: number | null;
   round_trip_s: number | null;
   disk_full: boolean;
+  damaged_values: number;
   leaderless: boolean;
   rejected_peer: { id: string; reason: string; split_brain: boolean } | null;
   memory: Memory | null;
@@ -51,7 +52,7 @@ export interface Cluster {
   revision: number;
   members: Member[];
   alarms: { member: string; name: string }[];
-  elections: { time: number; term: number; leader: string }[];
+  elections: { time: number; before_start: boolean; term: number; leader: string }[];
   store: { keys: number; bytes: number; quota_bytes: number } | null;
   slow: { time: number; took_s: number; client: Client; request: string; error: string | null }[] | null;
 }
@@ -146,7 +147,7 @@ function MemoryFigure({ members }: { members: Member[] }) {
 
 function SlowRequests({ slow }: { slow: NonNullable<Cluster["slow"]> }) {
   return (
-    <Card title="Slow requests" note="this member">
+    <Card title="Slow requests" note="the latest on this member, about one of each second">
       <Table
         rows={slow.toReversed()}
         empty="No slow requests."
@@ -198,7 +199,7 @@ export function ClusterPage({ cluster, isRoot }: { cluster: Polled<Cluster>; isR
               {standby && (
                 <Figure
                   title="Standby lag"
-                  value={standby.lag_s === null ? "unknown" : `${number(Math.round(standby.lag_s * 1000))} ms`}
+                  value={standby.lag_s === null ? "unknown" : duration(standby.lag_s)}
                   note={standby.equal_revision ? `equal at revision ${number(standby.equal_revision)}` : "never equal"}
                 />
               )}
@@ -208,12 +209,12 @@ export function ClusterPage({ cluster, isRoot }: { cluster: Polled<Cluster>; isR
             </Card>
             {isRoot && <Charts />}
             <div class="grid sidebar">
-              <Card title="Recent elections" note="as this member saw them">
+              <Card title="Recent elections" note="the latest that this member saw">
                 <Table
                   rows={elections.toReversed()}
                   empty="No leader yet."
                   columns={[
-                    ["Time", (row) => dateTime(row.time)],
+                    ["Time", (row) => (row.before_start ? "before " : "") + dateTime(row.time)],
                     ["Leader", (row) => name(row.leader)],
                     ["Term", (row) => row.term, "number"],
                   ]}

@@ -2,12 +2,13 @@
 
 import { useState } from "preact/hooks";
 
-import { type KeyValue, call, get, usePoll } from "./api";
+import { type KeyValue, READ_ONLY, type ReadOnly, call, get, usePoll } from "./api";
 import { type Bytes, showKey } from "./bytes";
 import { type Draft, Editor } from "./editor";
-import { href } from "./links";
-import { Badge, Card, Loaded, Table, size } from "./ui";
-import { Diff, Value } from "./value";
+import { kept } from "./kept";
+import { href, keyHref } from "./links";
+import { Alert, Badge, Card, Loaded, Table, size } from "./ui";
+import { Change, Value } from "./value";
 
 interface History {
   /** Newest first. Version 0 is a deletion. */
@@ -15,58 +16,51 @@ interface History {
   next: number | null;
   newest: number | null;
   compacted: number;
+  read_only: ReadOnly;
 }
 
-const valueOf = (kv?: KeyValue) => atob(kv?.value ?? "");
+const REPAIR_POLL_MS = 2000;
+
+/** Reads the current version, the chosen one, and the one before that. */
+function useValues(name: Bytes, history: History | undefined, chosen: number | undefined) {
+  const [awaitsRepair, setAwaitsRepair] = useState(false);
+  const read = async () => {
+    if (!history) return undefined;
+    const revision = chosen ?? history.newest ?? 0;
+    // The oldest version may have been written before the compacted revision.
+    const [current, old, previous] = await Promise.all([
+      get(name, 0),
+      chosen ? get(name, Math.max(revision, history.compacted)) : undefined,
+      revision > history.compacted ? get(name, revision - 1) : undefined,
+    ]);
+    setAwaitsRepair([current, old, previous].some((kv) => kv?.isUnreadable));
+    return { current, shown: chosen ? old : current, previous };
+  };
+  return usePoll(read, awaitsRepair ? REPAIR_POLL_MS : null, [
+    chosen,
+    history?.newest,
+    history?.compacted,
+    awaitsRepair,
+  ]);
+}
 
 export function KeyPanel({ name }: { name: Bytes }) {
   const [revision, setPage] = useState<number | null>(null);
   const [writes, setWrites] = useState(0);
-  const history = usePoll(async () => call<History>("versions", { key: btoa(name), revision }), 1000, [
-    revision,
-    writes,
-  ]);
-  return (
-    <Loaded from={history}>
-      {(history) => <Versions name={name} history={history} setPage={setPage} onWrite={() => setWrites(writes + 1)} />}
-    </Loaded>
-  );
-}
-
-interface Props {
-  name: Bytes;
-  history: History;
-  setPage: (revision: number | null) => void;
-  onWrite: () => void;
-}
-
-function Versions({ name, history: { versions, next, newest, compacted }, setPage, onWrite }: Props) {
   const [chosen, choose] = useState<number>();
-  const [draft, setDraft] = useState<Draft>();
-  const values = usePoll(
-    async () => {
-      const revision = chosen ?? newest ?? 0;
-      // The oldest version may have been written before the compacted revision.
-      const [current, old, previous] = await Promise.all([
-        get(name, 0),
-        chosen ? get(name, Math.max(revision, compacted)) : undefined,
-        revision > compacted ? get(name, revision - 1) : undefined,
-      ]);
-      return { current, shown: chosen ? old : current, previous };
-    },
-    null,
-    [chosen, newest, compacted],
-  );
+  const [draft, setDraft] = useState(kept.drafts.get(keyHref(name)));
+  const history = usePoll(() => call<History>("versions", { key: btoa(name), revision }), 1000, [revision, writes]);
+  const values = useValues(name, history.data, chosen);
   const close = (written?: Bytes) => {
     setDraft(undefined);
     if (!written) return;
     choose(undefined);
     setPage(null);
-    onWrite();
+    setWrites(writes + 1);
   };
-  const { current: base, shown, previous } = values.data ?? {};
-  const isCurrent = shown?.mod_revision === base?.mod_revision;
-  const lease = shown?.lease && BigInt.asUintN(64, BigInt(shown.lease)).toString(16).padStart(16, "0");
+  const { current, shown, previous } = values.data ?? {};
+  const isCurrent = shown?.mod_revision === current?.mod_revision;
+  const readOnly = history.data?.read_only ?? null;
   return (
     <div class="grid versions">
       <div class="stack">
@@ -75,34 +69,12 @@ function Versions({ name, history: { versions, next, newest, compacted }, setPag
           note={shown && `revision ${shown.mod_revision}${isCurrent ? "" : ", an old version"}`}
         >
           {draft ? (
-            <Editor name={name} draft={draft} onClose={close} />
+            <Editor link={keyHref(name)} draft={draft} onClose={close} />
           ) : (
-            <Loaded from={values}>
+            <Loaded from={{ data: values.data, error: history.error ?? values.error }}>
               {() =>
                 shown ? (
-                  <>
-                    <Value value={valueOf(shown)} />
-                    <div class="row">
-                      {isCurrent ? (
-                        <>
-                          <button onClick={() => setDraft({ action: "Save", base, value: valueOf(shown) })}>
-                            Edit
-                          </button>
-                          <button onClick={() => setDraft({ action: "Delete", base, value: "" })}>Delete…</button>
-                        </>
-                      ) : (
-                        <button
-                          class="primary"
-                          onClick={() =>
-                            setDraft({ action: "Restore", base, lease: shown.lease, value: valueOf(shown) })
-                          }
-                        >
-                          Restore this version…
-                        </button>
-                      )}
-                      {lease && <a href={href("leases", { from: lease })}>Lease {lease}</a>}
-                    </div>
-                  </>
+                  <Version name={name} shown={shown} current={current} readOnly={readOnly} onDraft={setDraft} />
                 ) : (
                   <p class="empty">The key does not exist at this revision.</p>
                 )
@@ -110,46 +82,106 @@ function Versions({ name, history: { versions, next, newest, compacted }, setPag
             </Loaded>
           )}
         </Card>
-        {previous && !draft && (
+        {previous && !draft && !shown?.isUnreadable && (
           <Card title={`Changes from revision ${previous.mod_revision}`}>
-            <Diff from={valueOf(previous)} to={valueOf(shown)} />
+            <Change from={previous} to={atob(shown?.value ?? "")} />
           </Card>
         )}
-      </div>{" "}
-      <Card title="Versions" note={compacted > 0 && `compacted at revision ${compacted}`}>
-        <Table
-          rows={versions}
-          id={(row) => row.revision}
-          empty="No versions."
-          columns={[
-            [
-              "Revision",
-              ({ revision }) => (
-                <button
-                  disabled={!!draft}
-                  aria-pressed={revision === (chosen ?? newest)}
-                  onClick={() => choose(revision === newest ? undefined : revision)}
-                >
-                  {revision}
-                </button>
-              ),
-            ],
-            [
-              "Version",
-              (row) => (
-                <>
-                  {row.version || <Badge tone="bad">deleted</Badge>} {row.revision === newest && <Badge>newest</Badge>}
-                </>
-              ),
-            ],
-            ["Size", (row) => size(row.bytes), "number"],
-          ]}
-        />
-        <div class="row">
-          {newest && versions[0]?.revision !== newest && <button onClick={() => setPage(null)}>Newest</button>}
-          {next && <button onClick={() => setPage(next)}>Older</button>}
-        </div>
-      </Card>
+      </div>
+      <Loaded from={history} isQuiet>
+        {(history) => <Versions {...history} chosen={chosen} isLocked={!!draft} choose={choose} setPage={setPage} />}
+      </Loaded>
     </div>
+  );
+}
+
+interface VersionProps {
+  name: Bytes;
+  shown: KeyValue;
+  current?: KeyValue;
+  readOnly: ReadOnly;
+  onDraft: (draft: Draft) => void;
+}
+
+/** A value, and the writes that can succeed from here. */
+function Version({ name, shown, current: base, readOnly, onDraft }: VersionProps) {
+  const value = atob(shown.value ?? "");
+  const lease = shown.lease && BigInt.asUintN(64, BigInt(shown.lease)).toString(16).padStart(16, "0");
+  return (
+    <>
+      {shown.isUnreadable ? (
+        <Alert>This member cannot read this value. It may be damaged.</Alert>
+      ) : (
+        <Value value={value} />
+      )}
+      <div class="row">
+        {readOnly ? (
+          <span class="muted">{READ_ONLY[readOnly]}</span>
+        ) : shown.mod_revision === base?.mod_revision ? (
+          <>
+            <button onClick={() => onDraft({ action: "Save", name, base, value })}>
+              {shown.isUnreadable ? "Overwrite…" : "Edit"}
+            </button>
+            <button onClick={() => onDraft({ action: "Delete", name, base, value: "" })}>Delete…</button>
+          </>
+        ) : (
+          !shown.isUnreadable && (
+            <button
+              class="primary"
+              onClick={() => onDraft({ action: "Restore", name, base, lease: shown.lease, value })}
+            >
+              Restore this version…
+            </button>
+          )
+        )}
+        {lease && <a href={href("leases", { lease })}>Lease {lease}</a>}
+      </div>
+    </>
+  );
+}
+
+interface VersionsProps extends History {
+  chosen?: number;
+  isLocked: boolean;
+  choose: (revision?: number) => void;
+  setPage: (revision: number | null) => void;
+}
+
+function Versions({ versions, next, newest, compacted, chosen, isLocked, choose, setPage }: VersionsProps) {
+  return (
+    <Card title="Versions" note={compacted > 0 && `compacted at revision ${compacted}`}>
+      <Table
+        rows={versions}
+        id={(row) => row.revision}
+        empty="No versions."
+        columns={[
+          [
+            "Revision",
+            ({ revision }) => (
+              <button
+                disabled={isLocked}
+                aria-pressed={revision === (chosen ?? newest)}
+                onClick={() => choose(revision === newest ? undefined : revision)}
+              >
+                {revision}
+              </button>
+            ),
+          ],
+          [
+            "Version",
+            (row) => (
+              <>
+                {row.version || <Badge tone="bad">deleted</Badge>} {row.revision === newest && <Badge>newest</Badge>}
+              </>
+            ),
+          ],
+          ["Size", (row) => size(row.bytes), "number"],
+        ]}
+      />
+      <div class="row">
+        {newest && versions[0]?.revision !== newest && <button onClick={() => setPage(null)}>Newest</button>}
+        {next && <button onClick={() => setPage(next)}>Older</button>}
+      </div>
+    </Card>
   );
 }

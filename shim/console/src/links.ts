@@ -2,7 +2,7 @@
 
 import { type Bytes, fromDigits, fromText, showKey, unescapeKey } from "./bytes";
 
-export type Query = Partial<Record<"prefix" | "from" | "key" | "new", Bytes>>;
+export type Query = Partial<Record<"prefix" | "from" | "key" | "new" | "lease" | "lock" | "locks", Bytes>>;
 
 export function href(page: string, query: Query = {}) {
   const encode = (value: Bytes) => encodeURIComponent(showKey(value)).replaceAll("%2F", "/");
@@ -12,6 +12,8 @@ export function href(page: string, query: Query = {}) {
 
 export const keyHref = (key: Bytes) => href("keys", { prefix: key.slice(0, key.lastIndexOf("/") + 1), key });
 
+export const newKeyHref = (prefix: Bytes) => href("keys", { prefix, new: "" });
+
 /** The inverse of `href`. It also accepts `+`, `?`, `#`, `=` and `&` as they are in a typed name. */
 export function parseHref(hash: string): { page: string; query: Query } {
   const [, page, fields] = /^#?([^?]*)\??(.*)/s.exec(hash)!;
@@ -19,7 +21,7 @@ export function parseHref(hash: string): { page: string; query: Query } {
   const spaced = fields.includes("%2F") ? fields.replaceAll("+", " ") : fields;
   const decode = (value: string) =>
     unescapeKey(fromText(value).replace(/%([0-9a-f]{2})/gi, (_, digits) => fromDigits(digits)));
-  const entries = spaced.split(/&(?=(?:prefix|from|key|new)(?:[=&]|$))/).map((field) => {
+  const entries = spaced.split(/&(?=(?:prefix|from|key|new|lease|locks?)(?:[=&]|$))/).map((field) => {
     const [name, ...value] = field.split("=");
     return [name, decode(value.join("="))];
   });

@@ -4,7 +4,7 @@ import { type Client, call, usePoll } from "./api";
 import { parseKey, showKey, visible } from "./bytes";
 import { type Member, memberName } from "./cluster";
 import { href } from "./links";
-import { Badge, Bar, Card, Loaded, Table, Who, dateTime, duration, number, size, userName } from "./ui";
+import { Badge, Bar, Card, Loaded, Table, Who, dateTime, duration, number, signed, size, userName } from "./ui";
 
 interface Prefix {
   prefix: string;
@@ -86,7 +86,7 @@ export function LoadPage({ members }: { members: Member[] }) {
                   columns={[
                     ["Prefix", prefixLink],
                     ["Writes/s", (row) => number(row.writes_per_s), "number"],
-                    ["New keys/s", (row) => (row.new_keys_per_s > 0 ? "+" : "") + number(row.new_keys_per_s), "number"],
+                    ["New keys/s", (row) => signed(row.new_keys_per_s), "number"],
                     [
                       "Bytes/s",
                       (row) => <Bar share={row.bytes_per_s / writes[0].bytes_per_s}>{size(row.bytes_per_s)}</Bar>,
@@ -120,7 +120,7 @@ export function LoadPage({ members }: { members: Member[] }) {
                 empty="All watchers keep up."
                 columns={[
                   ["Client", (row) => <Who client={row.client} />],
-                  ["Watching", (row) => row.ranges.map((range) => <div class="mono">{range}</div>)],
+                  ["First ranges", (row) => row.ranges.map((range) => <div class="mono">{range}</div>)],
                   ["Revisions behind", (row) => number(row.behind_revisions), "number"],
                   ["Time behind", (row) => <Badge tone="bad">{duration(row.behind_s)}</Badge>, "number"],
                 ]}
@@ -134,7 +134,7 @@ export function LoadPage({ members }: { members: Member[] }) {
                   ["User or address", (row) => <b>{userName(row.name)}</b>],
                   ["Requests delayed", (row) => number(row.requests), "number"],
                   ["Refused", (row) => number(row.refused), "number"],
-                  ["Mean wait", (row) => `${number((1000 * row.waited_s) / row.requests)} ms`, "number"],
+                  ["Mean wait", (row) => duration(row.requests ? row.waited_s / row.requests : null), "number"],
                 ]}
               />
             </Card>
@@ -151,7 +151,9 @@ export function LoadPage({ members }: { members: Member[] }) {
                 />
               </Card>
             )}
-            <p class="muted">In a large or busy cluster, these figures are estimated from samples.</p>
+            <p class="muted">
+              Each ranking has only its top rows. In a large or busy cluster, these figures are estimated from samples.
+            </p>
           </>
         );
       }}

@@ -6,12 +6,14 @@ import "uplot/dist/uPlot.min.css";
 
 import { UnknownOutcome, call, setSuspended, setToken, usePoll, useWindowEvent } from "./api";
 import { Banner, ClusterPage, useCluster } from "./cluster";
+import { OtherDrafts } from "./editor";
+import { forgetAll, hasDrafts, keepFor } from "./kept";
 import { KeysPage } from "./keys";
 import { LeasesPage } from "./leases";
-import { type Query, parseHref } from "./links";
+import { type Query, href, keyHref, newKeyHref, parseHref } from "./links";
 import { LoadPage } from "./load";
 import "./style.css";
-import { Alert, Card, Loaded, submit, userName } from "./ui";
+import { Alert, Card, Loaded, ignoreRepeatedClick, submit, userName } from "./ui";
 
 /** Without a user, auth is disabled. */
 type Session = { user: string | null; root: boolean };
@@ -20,15 +22,21 @@ const PAGES = { cluster: "Cluster", keys: "Keys", load: "Load", leases: "Leases 
 
 function App() {
   const [signOuts, setSignOuts] = useState(0);
+  const [leftToken, setLeftToken] = useState(false);
+  useWindowEvent("hashchange", () => setLeftToken(false));
   const signOut = () => {
+    if (hasDrafts() && !confirm("Sign out, and discard the unfinished edits?")) return;
+    setLeftToken(!!sessionStorage.getItem("token"));
+    forgetAll();
     setToken();
     setSignOuts(signOuts + 1);
   };
   // The key discards all that the previous user saw.
-  return <Frame key={signOuts} signOut={signOut} />;
+  return <Frame key={signOuts} signOut={signOut} leftToken={leftToken} />;
 }
 
-function Frame({ signOut }: { signOut: () => void }) {
+/** `leftToken` is whether the user has just signed out from a token, which etcd's API cannot revoke. */
+function Frame({ signOut, leftToken }: { signOut: () => void; leftToken: boolean }) {
   const [tokens, setTokens] = useState(0);
   useWindowEvent("session", () => setTokens((count) => count + 1));
   // Enabling auth, or a new role, changes the session of a certificate without an error.
@@ -37,6 +45,7 @@ function Frame({ signOut }: { signOut: () => void }) {
   // The page of an expired session stays mounted, so that its user finds a draft again.
   const last = useRef<Session | null>(null);
   const owner = (last.current = session.data ?? last.current);
+  if (owner) keepFor(owner.user);
   const hasToken = !!sessionStorage.getItem("token");
   const isCertified = !!session.data?.user && !hasToken;
   // A password takes precedence over the browser's certificate. The form stays until the token changes.
@@ -72,7 +81,13 @@ function Frame({ signOut }: { signOut: () => void }) {
         {(hasToken || (owner && !session.data)) && <button onClick={signOut}>Sign out</button>}
         <ThemeSelect />
       </header>
-      <main>
+      <main class="stack">
+        {leftToken && !hasToken && (
+          <p class="notice warning" role="status">
+            This tab has forgotten its token. A copy of the token stays valid until it expires, or until the user's
+            password changes.
+          </p>
+        )}
         <Loaded from={active ? { data: active } : session}>
           {() => (
             <>
@@ -92,13 +107,18 @@ function Frame({ signOut }: { signOut: () => void }) {
 
 function Page({ name, query, isRoot }: { name: string; query: Query; isRoot: boolean }) {
   const cluster = useCluster();
+  const members = cluster.data?.members ?? [];
+  const local = members.find((member) => member.local);
+  const trouble = { isCutOff: !!cluster.error || !!local?.leaderless, hasDamage: !!local?.damaged_values };
+  const editor = "new" in query ? newKeyHref(query.prefix ?? "") : keyHref(query.key ?? "");
   return (
     <>
       <Banner cluster={cluster} />
+      <OtherDrafts open={name === "keys" ? editor : undefined} />
       {name === "cluster" && <ClusterPage cluster={cluster} isRoot={isRoot} />}
-      {name === "keys" && <KeysPage query={query} />}
-      {name === "load" && <LoadPage members={cluster.data?.members ?? []} />}
-      {name === "leases" && <LeasesPage key={query.from} first={query.from ?? ""} />}
+      {name === "keys" && <KeysPage query={query} trouble={trouble} />}
+      {name === "load" && <LoadPage members={members} />}
+      {name === "leases" && <LeasesPage key={href("", query)} query={query} members={members} isRoot={isRoot} />}
     </>
   );
 }
@@ -159,4 +179,6 @@ function setTheme(theme: string) {
 }
 
 setTheme(localStorage.getItem("theme") ?? "");
+addEventListener("click", ignoreRepeatedClick, { capture: true });
+addEventListener("beforeunload", (event) => hasDrafts() && event.preventDefault());
 render(<App />, document.body);

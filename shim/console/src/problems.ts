@@ -49,6 +49,13 @@ function ofMember(member: Member, { members, alarms }: Cluster) {
       members.some((other) => other.role === "leader") &&
       severe(`${name} has no contact with the leader.`, "Its clients cannot write."),
     member.disk_full && severe(`The disk of ${name} is full.`, "Free some space; writes then resume."),
+    member.damaged_values > 0 &&
+      severe(
+        `${name} has ${member.damaged_values > 1 ? `${member.damaged_values} damaged values` : "a damaged value"}.`,
+        members.length > 1
+          ? "Reads that need one fail until a peer has repaired it. Check the disk."
+          : "Reads and backups that need one fail. Overwrite or delete the keys that the log names, and compact.",
+      ),
     share >= WARNING_SHARE &&
       !hasAlarm &&
       warning(`${name} is at ${percent(share)} of its memory limit.`, `Puts are rejected at 90%. ${FREE_MEMORY}`),

@@ -3,15 +3,18 @@
 import type { ComponentChildren as Children } from "preact";
 
 import type { Client, Polled } from "./api";
-import { type Bytes, showKey, visible } from "./bytes";
+import { type Bytes, hasEscapes, showKey, visible } from "./bytes";
 import { keyHref } from "./links";
 
 type Maybe = number | null | undefined;
 
 const round = (value: number) => Number(value.toPrecision(3));
-const [whole, tenths] = [0, 1].map((maximumFractionDigits) => new Intl.NumberFormat("en", { maximumFractionDigits }));
+const [whole, tenths] = [0, 1].map(
+  (maximumFractionDigits) => new Intl.NumberFormat("en", { maximumFractionDigits, signDisplay: "negative" }),
+);
 
 export const number = (value: Maybe) => (value == null ? "–" : (Math.abs(value) < 10 ? tenths : whole).format(value));
+export const signed = (value: number) => (value > 0 && number(value) !== "0" ? "+" : "") + number(value);
 export const clock = (unixTime: number) => new Date(unixTime * 1e3).toTimeString().slice(0, 8);
 export const dateTime = (unixTime: number) =>
   `${new Date(unixTime * 1e3).toDateString().slice(4, 10)}, ${clock(unixTime)}`;
@@ -42,6 +45,19 @@ export const Badge = ({ tone, children }: { tone?: string; children: Children })
   <span class={`badge ${tone ?? ""}`}>{children}</span>
 );
 export const Alert = ({ children }: { children: Children }) => (children ? <p role="alert">{children}</p> : null);
+
+/** Says how a typed key is read, if it has something like an escape. */
+export function EscapeHint({ text }: { text: string }) {
+  const escape = /\\x[\da-f]{2}/i.exec(text)?.[0];
+  if (!escape) return null;
+  return (
+    <p class="muted" role="status">
+      {hasEscapes(text)
+        ? `${escape} stands for one byte here. For a backslash, type \\x5c.`
+        : `${escape} is taken as typed, because not every backslash begins the \\xNN of an invisible byte.`}
+    </p>
+  );
+}
 
 export function Who({ client }: { client: Client | null }) {
   return client ? (
@@ -148,3 +164,25 @@ export const submit = (action: (fields: Record<string, string>) => unknown) => (
   event.preventDefault();
   action(Object.fromEntries(new FormData(event.target as HTMLFormElement)) as Record<string, string>);
 };
+
+const DOUBLE_CLICK_MS = 500;
+const DOUBLE_CLICK_PIXELS = 10;
+let last = { time: -Infinity, x: 0, y: 0, label: "" };
+
+/** Drops the second click of a double click, which would land on whatever the first one has put under the pointer. */
+export function ignoreRepeatedClick(event: MouseEvent) {
+  const control = (event.target as Element).closest("button, a");
+  const isByKeyboard = event.detail === 0;
+  if (!control || isByKeyboard) return;
+  const click = { time: event.timeStamp, x: event.clientX, y: event.clientY, label: control.textContent };
+  // `detail` follows the system's setting, but may start again at 1 on another button.
+  const isOnAnotherButton =
+    control.matches("button") &&
+    click.label !== last.label &&
+    click.time - last.time < DOUBLE_CLICK_MS &&
+    Math.hypot(click.x - last.x, click.y - last.y) < DOUBLE_CLICK_PIXELS;
+  if (event.detail > 1 || isOnAnotherButton) {
+    event.preventDefault();
+    event.stopPropagation();
+  } else last = click;
+}

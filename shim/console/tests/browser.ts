@@ -195,7 +195,7 @@ test("hostile keys, values and names stay text, also as live changes", async () 
   await shows("Value", MARKUP);
   await odd.contend("/odd/election", MARKUP);
   await open("leases");
-  await shows("Locks and elections", `leads${MARKUP}${MARKUP}`);
+  await shows("Locks and elections", `leads ${MARKUP}${MARKUP}`);
   await open("load");
   await shows("Users", MARKUP);
   assert.equal(await page.locator("main img").count(), 0);
@@ -230,7 +230,7 @@ test("a limited user receives nothing that it may not read", async () => {
   await shows("Live changes", "watching");
   for (const key of ["/secret/key", "/app/cache"]) await root.put(key, "x");
   await shows("Live changes", "/app/cache");
-  await shows("Keys", /^Keys5all\/app\/5 keys ›$/);
+  await shows("Keys", /^Keys5New keyall\/app\/5 keys ›$/);
   assert.doesNotMatch(await page.innerText("body"), /secret/);
   await open("leases");
   await shows("Locks and elections", /\/app\/lockholds.*waits, 1 of 1/);

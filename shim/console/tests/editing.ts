@@ -4,7 +4,9 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { after, afterEach, test } from "node:test";
 
-import { fromText, showKey } from "../src/bytes";
+import type { Route } from "playwright-core";
+
+import { fromText, parseKey, showKey } from "../src/bytes";
 import { brokenJson, editable } from "../src/editable";
 import { indent } from "../src/json";
 import { href, parseHref } from "../src/links";
@@ -13,7 +15,7 @@ import { Client, healthy, launch, startCluster, steps, until } from "./harness";
 const [home, ...others] = await startCluster(3);
 const [client, browser] = [new Client(home.url), await launch()];
 const page = await browser.newPage();
-const { region, shows, click } = steps(page);
+const { region, shows, click, back } = steps(page);
 const errors: Error[] = [];
 page.on("pageerror", (error) => errors.push(error));
 afterEach(() => assert.deepEqual(errors.splice(0), []));
@@ -164,6 +166,7 @@ test("a rejected save does not say that it may apply, but a proxy's timeout does
   await page.route("**/kv/txn", (route) => route.fulfill({ status: 504, body: "<h1>Timeout</h1>" }), { times: 1 });
   await click("Save");
   await warning("may still apply").waitFor();
+  await finish("Cancel");
 });
 
 test("a save that times out without a quorum says that it may still apply", async () => {
@@ -221,4 +224,133 @@ test("the links of the other pages lead to keys that are not ASCII", async () =>
   await region("Writes by prefix").getByText("/größe/").first().click();
   await until("the search", async () => (await region("Prefix").inputValue()).startsWith("/größe/"));
   await shows("Tree", "配置");
+});
+
+test("a double click confirms nothing that appears under the pointer", async () => {
+  const old = await client.put("/double", "old");
+  await client.put("/double", "new");
+  await open("#keys?key=/double");
+  let writes = 0;
+  page.on("request", (request) => request.url().endsWith("kv/txn") && writes++);
+  await click(old);
+  // Whatever the layout, the button that writes appears under the pointer.
+  await page.evaluate(() => {
+    const sheet = new CSSStyleSheet();
+    sheet.replaceSync("form .primary { position: fixed; inset: 0; width: 100%; height: 100%; z-index: 2 }");
+    document.adoptedStyleSheets = [sheet];
+    addEventListener("mousedown", (event) => (document.body.dataset.pressed = (event.target as Element).textContent));
+  });
+  const opensOnly = async (opener: string, confirmation: string) => {
+    await page.getByRole("button", { name: opener }).dblclick();
+    assert.equal(await page.getAttribute("body", "data-pressed"), confirmation);
+    await page.getByRole("button", { name: "Cancel" }).press("Enter");
+  };
+  await opensOnly("Restore this version…", "Restore");
+  await region("Versions").getByRole("button").first().click();
+  await opensOnly("Delete…", "Delete");
+  await opensOnly("Edit", "Save");
+  await page.reload();
+  await shows("Value", "new");
+  assert.equal(writes, 0);
+});
+
+test("a draft is found again after another key or page, and until then every page names it", async () => {
+  await client.put("/drafts/other", "other");
+  await client.put("/drafts/one", "old");
+  await open("#keys?prefix=/drafts/&key=/drafts/one");
+  await region("/drafts/one").getByRole("button", { name: "Edit" }).click();
+  await field.fill("mine");
+  await region("Tree").getByText("other").click();
+  await shows("Drafts", "/drafts/one");
+  await back();
+  assert.equal(await field.inputValue(), "mine");
+  await page.getByRole("link", { name: "New key" }).click();
+  await page.getByRole("textbox", { name: "Key", exact: true }).fill("/drafts/two");
+  await field.fill("fresh");
+  await page.getByRole("link", { name: "Cluster" }).click();
+  await client.put("/drafts/one", "theirs");
+  await region("Drafts").getByText("/drafts/two").click();
+  await finish("Create");
+  assert.equal(await stored("/drafts/two"), "fresh");
+  await region("Drafts").getByText("/drafts/one").click();
+  await click("Save");
+  await shows("Difference", "-theirs+mine");
+  await finish("Cancel");
+  await open("#cluster");
+  await region("Members").waitFor();
+  assert.equal(await region("Drafts").count(), 0);
+});
+
+test("the browser asks before it unloads a draft", async () => {
+  const asks = () => page.evaluate(() => !dispatchEvent(new Event("beforeunload", { cancelable: true })));
+  await edit("/unload", "old");
+  assert.equal(await asks(), false);
+  await field.fill("mine");
+  assert.equal(await asks(), true);
+  await finish("Save");
+  assert.equal(await asks(), false);
+});
+
+test("a write that fails after the user has left stays in sight", async () => {
+  await edit("/left", "old");
+  await field.fill("mine");
+  const held = new Promise<Route>((resolve) => page.route("**/kv/txn", resolve, { times: 1 }));
+  await click("Save");
+  await page.getByRole("link", { name: "Cluster" }).click();
+  await (await held).abort();
+  await region("Drafts").getByText("/left (sent, but not confirmed)").click();
+  await warning("may still apply").waitFor();
+  await finish("Save");
+  assert.equal(await stored("/left"), "mine");
+});
+
+test("a conflict follows the name and the value that are typed", async () => {
+  await client.put("/taken", "theirs");
+  await open("#keys?prefix=/taken&new");
+  await field.fill("first");
+  await click("Create");
+  await shows("Difference", "-theirs+first");
+  await field.fill("second");
+  await shows("Difference", "-theirs+second");
+  await page.getByRole("textbox", { name: "Key", exact: true }).fill("/free");
+  await warning("Conflict").waitFor({ state: "detached" });
+  await finish("Create");
+  assert.deepEqual([await stored("/taken"), await stored("/free")], ["theirs", "second"]);
+});
+
+test("any mix of backslashes and escapes survives being shown", () => {
+  const parts = ["", "\\", "\\x", "\\x5c", "\\x64", "\\x86", "5c", "\0", "\xff", fromText("é")];
+  for (const key of parts.flatMap((a) => parts.flatMap((b) => parts.map((c) => a + b + c))))
+    assert.equal(parseKey(showKey(key)), key);
+});
+
+test("a typed backslash is a backslash, and a hint says when it begins an escape", async () => {
+  for (const [typed, key, hint] of [
+    [String.raw`C:\dir\x64\app`, String.raw`C:\dir\x64\app`, "taken as typed"],
+    [String.raw`C:\dir\x86\app`, String.raw`C:\dir\x86\app`, "taken as typed"],
+    [String.raw`C:\x86`, "C:\x86", "stands for one byte"],
+  ]) {
+    await open("#keys?new");
+    await page.getByRole("textbox", { name: "Key", exact: true }).fill(typed);
+    await shows("New key", hint);
+    await field.fill("path");
+    await finish("Create");
+    assert.equal((await client.get(Buffer.from(key, "latin1")))?.value, "path");
+    await region("Prefix").fill(typed);
+    await page.getByRole("status").filter({ hasText: hint }).waitFor();
+    await click("Search");
+    await shows("Tree", `${typed}4 B`);
+  }
+});
+
+test("a search for the name of a deleted key leads to its versions", async () => {
+  await client.put("/gone/key", "kept");
+  await client.call("kv/deleterange", { key: btoa("/gone/key") });
+  await open("#keys?prefix=/gone/");
+  await shows("Tree", "No keys. To find a deleted key, search for its full name.");
+  await region("Prefix").fill("/gone/key");
+  await click("Search");
+  await region("Tree").getByText("deleted", { exact: true }).click();
+  await region("Versions").getByRole("button").last().click();
+  await shows("Value", "kept");
 });

@@ -2,38 +2,13 @@
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { readdirSync, rmSync, writeFileSync } from "node:fs";
-import { type TestContext, after, test } from "node:test";
-
-import type { BrowserContextOptions } from "playwright-core";
+import { rmSync, writeFileSync } from "node:fs";
+import { test } from "node:test";
 
 import type { Cluster } from "../src/cluster";
 import { problems } from "../src/problems";
-import { Client, DETCD, PASSWORD, folder, freeUrls, healthy, launch, run } from "./harness";
-import { signIn, startCluster, startMember, steps, until } from "./harness";
-
-const browser = await launch();
-after(() => browser.close());
-
-/** Starts a cluster for one test. */
-async function cluster(context: TestContext, size: number, ...flags: string[]) {
-  const members = await startCluster(size, ["--enable-console", ...flags]);
-  context.after(() => members.forEach(({ child }) => child.kill("SIGKILL")));
-  // The first checkpoint has the cluster version, without which there is no NOMEMORY alarm and no incarnation ID.
-  for (const { dataDir } of members)
-    await until("a checkpoint", async () => readdirSync(`${dataDir}/member/snap`).some((it) => it.endsWith(".ckpt")));
-  return members;
-}
-
-/** Opens a page of the console for one test. */
-async function visit(context: TestContext, url: string, hash: string, options?: BrowserContextOptions) {
-  const [page, errors] = [await browser.newPage(options), [] as Error[]];
-  page.on("pageerror", (error) => errors.push(error));
-  context.after(() => page.close().then(() => assert.deepEqual(errors, [])));
-  const open = (hash: string) => page.goto(`${url}/console/#${hash}`);
-  await open(hash);
-  return { page, open, ...steps(page) };
-}
+import { cluster, visit } from "./fixtures";
+import { Client, DETCD, PASSWORD, folder, freeUrls, healthy, run, signIn, startMember, until } from "./harness";
 
 const openssl = (args: string) => run("openssl", args.split(" "));
 
@@ -182,12 +157,12 @@ test("a member that joins is in the banner until it starts, and as a learner say
   context.after(learner.kill);
   await first.region("Problems").waitFor({ state: "detached" });
   await until("the learner", async () => (await fetch(`${url}/health?serializable=true`)).ok);
-  const { open, shows, click } = await visit(context, url, "keys");
+  const { open, region, shows } = await visit(context, url, "keys");
   await shows("Problems", "This member is a learner");
   await shows("Live changes", "Open a voting member");
   await open("keys?key=/key");
-  for (const name of ["Edit", "Save"]) await click(name);
   await shows("/key", "Open a voting member");
+  assert.equal(await region("/key").getByRole("button").count(), 0);
 });
 
 test("the console and top work without the gateway, with encryption and with a WAL directory", async (context) => {
