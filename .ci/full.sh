@@ -228,13 +228,14 @@ section_diagnosis() {
         target/debug/detcd-load
 }
 
-# The peak memory of each large operation, on a store that takes 75 % of the member's limit, and a snapshot under a
-# real cgroup limit.
+# The peak memory of each large operation, on a store that takes 75 % of the member's limit, a snapshot under a
+# real cgroup limit, and the longest put during a change of a role and during Defragment.
 section_peaks() {
     needs_etcd
     cargo build --locked --release --bin detcd --bin detcd-load
     python3 -B tests/procedures/peaks.py target/release/{detcd,detcd-load} target/ci/etcd/etcdctl
     as_root python3 -B tests/procedures/rejoin.py target/release/detcd
+    python3 -B tests/procedures/pauses.py target/release/detcd
 }
 
 # Each alert fires on the samples of a real member that has its trouble.

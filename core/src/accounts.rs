@@ -30,6 +30,11 @@ pub struct Freshness {
 }
 
 impl Freshness {
+    /// Begins with a doubt, for a member that starts beside others: it has forgotten what they have applied.
+    pub fn doubtful(now: Instant) -> Freshness {
+        Freshness { last_poll: None, doubted_until: Some(now + FILE_DELAY_MAX) }
+    }
+
     /// Notes a poll. `leads_in` is the term, if the member is the leader.
     pub fn poll(&mut self, auth_revision: u64, leads_in: Option<Term>, have_files_changed: bool, now: Instant) {
         let last = self.last_poll.replace((auth_revision, leads_in));

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use detcd::config::Config;
@@ -20,14 +21,14 @@ use tokio::signal::unix::{SignalKind, signal};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
-    let environment = std::env::vars_os()
-        .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
-    let command = flags::parse(arguments, environment);
-    if let (Ok(_), Some(hidden)) = (&command, secret_arguments::hide(std::env::args_os().skip(1))) {
+    if let Some(hidden) = secret_arguments::hide(std::env::args_os().skip(1).collect()) {
         return fail(&format!("cannot hide a password from the process list: {}", start_again(hidden)), EXIT_FAILED);
     }
-    match command {
+    let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
+    let environment: Vec<_> = std::env::vars_os()
+        .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()))
+        .collect();
+    match flags::parse(secret_arguments::reveal(arguments.collect(), &environment), environment) {
         Ok(Command::Run(given)) => match process::configure(given) {
             Ok((config, given)) => run(config, &given),
             Err((status, why)) => reject_flags(&why, status),
@@ -69,8 +70,12 @@ fn main() -> ExitCode {
 /// Replaces this process by one with the `hidden` command line. Returns only on failure.
 fn start_again(hidden: Hidden) -> io::Error {
     let name = std::env::args_os().next().unwrap_or_default();
-    let exec =
-        |program| std::process::Command::new(program).arg0(name).args(hidden.arguments).envs(hidden.variables).exec();
+    let exec = |program: PathBuf| {
+        // A link beside the program, such as `etcd`, gives the process its name.
+        let link = program.with_file_name(Path::new(&name).file_name().unwrap_or_default());
+        let program = if link.canonicalize().is_ok_and(|target| target == program) { link } else { program };
+        std::process::Command::new(program).arg0(&name).args(hidden.arguments).envs([hidden.variable]).exec()
+    };
     std::env::current_exe().map_or_else(|error| error, exec)
 }
 

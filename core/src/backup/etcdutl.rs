@@ -17,6 +17,7 @@
 
 use std::cell::RefCell;
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -44,6 +45,10 @@ const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
 const MARKER: &str = "member/wal/etcdutl.wal";
 /// How much of the segment is read. It is preallocated, and the member list takes a few hundred bytes per member.
 const SEGMENT_READ_BYTES: u64 = 1 << 20;
+
+/// What a conversion adds to the auth revision. `etcdutl` bumps only the revision of the keys, so JWTs from after the
+/// backup would stay valid.
+const AUTH_BUMP: Revision = 1_000_000_000;
 
 /// The result of a conversion.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -204,7 +209,10 @@ fn read_database(config: &NodeConfig, perform: Perform<'_>) -> Result<Restored, 
         if meta.applied.0 != LogIndex(config.members.len() as u64) {
             return Err(ConvertError::Unfinished);
         }
-        restore_with_warnings(&read_at, config, Revisions::default()).map_err(ConvertError::Store)
+        let mut restored =
+            restore_with_warnings(&read_at, config, Revisions::default()).map_err(ConvertError::Store)?;
+        Arc::make_mut(&mut restored.state.store_mut().auth).bump(AUTH_BUMP);
+        Ok(restored)
     });
     // After a failed read, even a successful restore may have used the older meta page, so report the failure.
     failure.take().map_or(restored, Err)

@@ -1,48 +1,52 @@
-//! Finds the passwords on a command line, which every user of the machine can read in the process list.
+//! Takes passwords out of a command line, which every user of the machine can read in the process list.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
-/// The flags that can hold a password, each with the variable that has the same effect.
-const FLAGS: [(&str, &str); 6] = [
-    ("discovery-password", "ETCD_DISCOVERY_PASSWORD"),
-    ("discovery-user", "ETCD_DISCOVERY_USER"),
-    ("password", "ETCDCTL_PASSWORD"),
-    ("standby-password", "ETCD_STANDBY_PASSWORD"),
-    ("standby-user", "ETCD_STANDBY_USER"),
-    ("user", "ETCDCTL_USER"),
-];
+use crate::os::shell::HIDDEN_ARGUMENTS;
 
-/// A command line whose passwords have been moved to the environment.
-#[derive(Debug, Default, PartialEq, Eq)]
+/// The flags whose value is a password, and those whose value is `name` or `name:password`.
+const PASSWORDS: [&str; 3] = ["discovery-password", "password", "standby-password"];
+const USERS: [&str; 3] = ["discovery-user", "standby-user", "user"];
+const PLACEHOLDER: &str = "(hidden)";
+
+/// A command line without passwords.
 pub struct Hidden {
-    /// The other arguments.
+    /// The arguments, with placeholders.
     pub arguments: Vec<OsString>,
-    /// The variables to set.
-    pub variables: BTreeMap<&'static str, OsString>,
+    /// The environment variable from which [`reveal`] restores them.
+    pub variable: (&'static str, String),
 }
 
-/// Returns an equivalent of valid `arguments` without passwords, if they have any.
-pub fn hide(arguments: impl IntoIterator<Item = OsString>) -> Option<Hidden> {
-    let (mut arguments, mut hidden, mut has_password) = (arguments.into_iter(), Hidden::default(), false);
-    while let Some(argument) = arguments.next() {
-        let flag = argument.as_bytes().strip_prefix(b"-").map(|it| it.strip_prefix(b"-").unwrap_or(it));
-        let mut parts = flag.unwrap_or_default().splitn(2, |byte| *byte == b'=');
-        let name = parts.next().unwrap_or_default();
-        let Some((flag, variable)) = FLAGS.into_iter().find(|(flag, _)| flag.as_bytes() == name) else {
-            let is_last_flag = argument == "--";
-            hidden.arguments.push(argument);
-            if is_last_flag {
-                hidden.arguments.extend(arguments.by_ref());
-            }
-            continue;
+/// Returns `arguments` without their passwords, if they have any.
+pub fn hide(mut arguments: Vec<OsString>) -> Option<Hidden> {
+    let texts: Vec<String> = arguments.iter().map(|argument| argument.to_string_lossy().into()).collect();
+    let is_secret = |flag: &str, value: &str| {
+        let name = flag.strip_prefix('-').map_or("", |name| name.trim_start_matches('-'));
+        value != PLACEHOLDER && (PASSWORDS.contains(&name) || USERS.contains(&name) && value.contains(':'))
+    };
+    let mut secrets = Vec::new();
+    for (at, text) in texts.iter().enumerate() {
+        arguments[at] = match text.split_once('=') {
+            _ if at > 0 && is_secret(&texts[at - 1], text) => PLACEHOLDER.into(),
+            Some((flag, value)) if is_secret(flag, value) => format!("{flag}={PLACEHOLDER}").into(),
+            _ => continue,
         };
-        let value = parts.next().map(|it| OsString::from_vec(it.into())).or_else(|| arguments.next())?;
-        has_password |= if flag.ends_with("user") { value.as_bytes().contains(&b':') } else { !value.is_empty() };
-        hidden.variables.insert(variable, value);
+        secrets.push((at, text));
     }
-    has_password.then_some(hidden)
+    let variable = (HIDDEN_ARGUMENTS, serde_json::to_string(&secrets).expect("it has only numbers and strings"));
+    (!secrets.is_empty()).then_some(Hidden { arguments, variable })
+}
+
+/// Returns the arguments that [`hide`] was given, if `environment` has its variable.
+pub fn reveal(mut arguments: Vec<String>, environment: &[(String, String)]) -> Vec<String> {
+    let hidden = environment.iter().find(|(name, _)| name == HIDDEN_ARGUMENTS);
+    let secrets = hidden.and_then(|(_, value)| serde_json::from_str::<Vec<(usize, String)>>(value).ok());
+    for (at, text) in secrets.unwrap_or_default() {
+        if let Some(argument) = arguments.get_mut(at).filter(|argument| argument.ends_with(PLACEHOLDER)) {
+            *argument = text;
+        }
+    }
+    arguments
 }
 
 #[cfg(test)]
@@ -50,19 +54,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_move_to_the_environment_in_every_spelling() {
+    fn passwords_are_hidden_once_in_every_spelling_and_come_back() {
+        assert!(hide(["--name", "a:b", "--standby-user", "root"].map(OsString::from).into()).is_none());
         for (line, expected) in [
-            ("--name a --standby-user root", None),
-            ("undelete -- --user=a:b", None),
-            ("--standby-user root:pw --name a", Some("--name a | ETCD_STANDBY_USER=root:pw")),
-            ("-discovery-password=a=b --discovery-password c", Some(" | ETCD_DISCOVERY_PASSWORD=c")),
-            ("top --user=root --password pw", Some("top | ETCDCTL_PASSWORD=pw ETCDCTL_USER=root")),
+            ("--standby-user root:pw --name a", "--standby-user (hidden) --name a"),
+            ("-discovery-password=a=b --password c=d", "-discovery-password=(hidden) --password (hidden)"),
+            ("top --user=root --password pw", "top --user=root --password (hidden)"),
         ] {
-            let text = hide(line.split(' ').map(OsString::from)).map(|Hidden { arguments, variables }| {
-                let variables = variables.iter().map(|(name, value)| format!("{name}={}", value.display()));
-                format!("{} | {}", arguments.join(" ".as_ref()).display(), variables.collect::<Vec<_>>().join(" "))
-            });
-            assert_eq!(text.as_deref(), expected, "{line}");
+            let Hidden { arguments, variable: (name, value) } =
+                hide(line.split(' ').map(OsString::from).collect()).expect("it has a password");
+            assert_eq!(arguments.join(" ".as_ref()), expected);
+            assert!(hide(arguments).is_none());
+            assert_eq!(
+                reveal(expected.split(' ').map(String::from).collect(), &[(name.into(), value)]).join(" "),
+                line
+            );
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::config::encryption::KeySource;
 use crate::os::durable::sync_ancestors;
 use crate::os::environment;
 use crate::os::fs::{FileKind, OpenMode, fs};
-use crate::os::shell::{SHELL, has_shell, words};
+use crate::os::shell::{SHELL, has_shell, program, words};
 
 /// The limit on the size of a key file, and on a command's output.
 const BYTES_MAX: u64 = 64 << 10;
@@ -62,8 +62,8 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 /// Runs a program, and returns its output. Its stderr is discarded, because a shell trace would show the key.
 fn run(words: &[String], timeout: Duration) -> io::Result<Vec<u8>> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let mut program = tokio::process::Command::new(&words[0]);
-        program.args(&words[1..]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut program = program(words);
+        program.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = program.process_group(0).spawn().map_err(|error| match words[0].as_str() {
             SHELL => io::Error::other(format!("cannot run {SHELL}: {error}")),
             _ => io::Error::other(format!(

@@ -79,16 +79,20 @@ impl Origins {
         if site.is_none() && origin.is_none() || self.allows_all && !head.is_for_console {
             return None;
         }
-        let own_scheme = origin.and_then(|it| it.split_once("://")).filter(|(_, it)| it.eq_ignore_ascii_case(host()));
-        let is_same_origin = match (site, own_scheme) {
+        let page = origin.and_then(|origin| origin.split_once("://"));
+        // No page can change the user agent of a WebSocket.
+        if site.is_none()
+            && field("upgrade").is_some()
+            && !field("user-agent").is_some_and(|agent| agent.starts_with("Mozilla/"))
+            && page.is_some_and(|(_, page)| is_made_up(page, host()))
+        {
+            return None;
+        }
+        let is_same_origin = match site {
             // The browser's own verdict is right even behind a proxy that rewrites `Host`.
-            (Some(site), _) => site == "same-origin",
-            (None, None) => false,
-            // WebSocket libraries send the server's own origin. No page can change the user agent of a WebSocket.
-            (None, Some(_)) if field("upgrade").is_some() && !field("user-agent").is_some_and(is_browser) => {
-                return None;
-            }
-            (None, Some((scheme, _))) => !(head.is_tls && scheme == "http"),
+            Some(site) => site == "same-origin",
+            None => page
+                .is_some_and(|(scheme, page)| page.eq_ignore_ascii_case(host()) && !(head.is_tls && scheme == "http")),
         };
         let only_reads = head.is_get && field("upgrade").is_none();
         // Following a link is allowed, because the linking site cannot read the document.
@@ -109,6 +113,8 @@ impl Origins {
     }
 }
 
-fn is_browser(user_agent: &str) -> bool {
-    user_agent.starts_with("Mozilla/")
+/// Returns whether the origin `page` is one that WebSocket libraries send, which have no page: the server's host or
+/// `localhost` with any port, or a URL with a path.
+fn is_made_up(page: &str, host: &str) -> bool {
+    page.contains('/') || [without_port(host), "localhost"].iter().any(|it| it.eq_ignore_ascii_case(without_port(page)))
 }

@@ -43,13 +43,22 @@ pub(crate) fn check(command: &str) -> io::Result<()> {
     Err(io::Error::other(format!("there is no {SHELL}, and no program `{program}`")))
 }
 
+/// The variable with the passwords that were taken out of this process's arguments.
+pub(crate) const HIDDEN_ARGUMENTS: &str = "DETCD_HIDDEN_ARGUMENTS";
+
+/// Prepares a child process, which does not inherit those passwords.
+pub(crate) fn program(words: &[String]) -> tokio::process::Command {
+    let mut program = tokio::process::Command::new(&words[0]);
+    program.args(&words[1..]).env_remove(HIDDEN_ARGUMENTS);
+    program
+}
+
 /// Runs a command that shares this process's output, and fails unless it succeeds. Dropping the future kills it.
 pub(crate) async fn run(command: &str) -> io::Result<()> {
     let words = words(command, has_shell())?;
     if let Some(environment) = environment::current() {
         return environment.run_program(&words).map(drop);
     }
-    let mut program = tokio::process::Command::new(&words[0]);
-    let status = program.args(&words[1..]).stdin(Stdio::null()).kill_on_drop(true).status().await?;
+    let status = program(&words).stdin(Stdio::null()).kill_on_drop(true).status().await?;
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("failed with {status}"))) }
 }

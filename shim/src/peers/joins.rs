@@ -44,7 +44,7 @@ pub(super) struct Joins {
     calls: Arc<Calls>,
     config: Arc<Config>,
     stateful_set: Option<StatefulSet>,
-    /// Held during the checks, so that strangers can neither guess fast nor flood the Kubernetes API.
+    /// Held during the checks, so that nobody can guess fast or flood the Kubernetes API.
     turn: tokio::sync::Mutex<()>,
 }
 

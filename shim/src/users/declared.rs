@@ -40,17 +40,22 @@ impl DeclaredUsers {
     }
 
     pub async fn run(mut self) {
-        let (mut warning, mut freshness, mut previous) = (Repeated::default(), Freshness::default(), None);
+        let (mut warning, mut previous) = (Repeated::default(), None);
+        // The files as of the last poll at which the member was ready.
+        let (mut freshness, mut polled) = (Freshness::doubtful(self.calls.host().now()), None);
         while self.calls.status().phase.takes_part() {
             let config = self.config.clone();
             let files = self.calls.host().spawn_blocking(move || config.read()).await;
             let is_steady = previous.replace(files.clone()).as_ref() == Some(&files);
             let (status, now) = (self.calls.status(), self.calls.host().now());
-            if self.calls.awaits_auth() {
+            let is_ready = status.readiness == Readiness::Ready;
+            let polled = polled.get_or_insert_with(|| files.clone());
+            if is_ready && (self.calls.awaits_auth() || self.calls.view().members().count() == 1) {
                 freshness = Freshness::default();
-            } else if status.readiness == Readiness::Ready {
+            } else if is_ready {
                 let leads_in = (status.role == Role::Leader).then_some(status.term);
-                freshness.poll(self.calls.view().auth().revision(), leads_in, !is_steady, now);
+                let have_changed = std::mem::replace(polled, files.clone()) != files;
+                freshness.poll(self.calls.view().auth().revision(), leads_in, have_changed, now);
             }
             if self.is_responsible() && !freshness.is_doubtful(now) {
                 let errors = self.apply_all(files, is_steady).await;

@@ -167,7 +167,10 @@ fn a_websocket_library_may_use_any_host_name_but_a_rebound_page_may_not() {
     for (origin, agent, expected) in [
         ("http://db:1", "Python/3", 101),
         ("https://db:1", "", 101),
+        ("http://db", "", 101),
+        ("http://localhost/", "", 101),
         ("http://db:1", "Mozilla/5.0", 403),
+        ("http://localhost", "Mozilla/5.0", 403),
         ("http://other", "", 403),
     ] {
         let request = Request::http11("GET /v3/watch", "db:1").field("Origin", origin).field("User-Agent", agent);
@@ -299,7 +302,7 @@ fn requests_that_wait_for_their_bodies_block_nobody_and_keep_no_rights() {
 }
 
 #[test]
-fn a_watch_stream_counts_each_creation_and_keeps_its_user_after_its_token() {
+fn a_watch_stream_counts_each_creation_for_its_user_and_ends_with_its_password() {
     let mut member = Session::start("--enable-console");
     member.enable_auth(&[("READ", "k", "")]);
     member.log_in("app");
@@ -309,9 +312,10 @@ fn a_watch_stream_counts_each_creation_and_keeps_its_user_after_its_token() {
     (0..3).for_each(|_| drop(read_until(&mut stream, "created")));
     let token = member.token.take();
     member.log_in("root");
-    member.call("v3/auth/user/changepw", json!({"name": "app", "password": "other"}));
     member.put("k", 0);
     (0..3).for_each(|_| drop(read_until(&mut stream, "events")));
+    member.call("v3/auth/user/changepw", json!({"name": "app", "password": "other"}));
+    read_until(&mut stream, "request timed out");
     let [requests, sent] = member.traffic("app");
     assert!(requests == 3.0 && sent > 3000.0, "{requests} requests, {sent} bytes");
     member.token = token;

@@ -114,6 +114,7 @@ fn permissions(table: &mut Table) {
         response.canceled = false;
         set(&mut response.cancel_reason, String::new())
     });
+    let rule = "1.6 Open watchers";
     table.requires(rule, "An open watcher is canceled, although it may read its keys.").watched(|_, _, response| {
         only(!response.events.is_empty())?;
         response.events.clear();

@@ -22,11 +22,11 @@
 // `permissions` requires: 0 AuthStatus; 1.2 Permissions of a watcher; 1.6 Enable; 1.6 Root-only calls; 1.6 Permissions
 // `permissions` requires: 1.6 Time of the check; 1.6 Simple tokens; 1.6 jwt; 1.6 --client-cert-auth
 // `permissions` requires: 1.6 Protection of root; 2 InvalidArgument; 2 FailedPrecondition; 2 PermissionDenied
-// `permissions` requires: 2 Unauthenticated
+// `permissions` requires: 2 Unauthenticated; 1.6 Open watchers
 // `permissions` forbids: 1.2 Permissions of a watcher; 1.6 Enable; 1.6 Root-only calls; 1.6 Permissions
 // `permissions` forbids: 1.6 Time of the check; 1.6 Simple tokens; 1.6 jwt; 1.6 --client-cert-auth
 // `permissions` forbids: 1.6 Protection of root; 2 InvalidArgument; 2 FailedPrecondition; 2 PermissionDenied
-// `permissions` forbids: 2 Unauthenticated; 2 Other errors mean no effect
+// `permissions` forbids: 2 Unauthenticated; 2 Other errors mean no effect; 1.6 Open watchers
 
 mod changes;
 mod model;

@@ -48,7 +48,8 @@ fn users_outlast_a_killed_etcd_a_backup_of_detcd_and_the_way_back() {
         // Start only two of the three members: the users must work before all have announced their versions.
         let mut ours = Cluster::prepare(&ClusterOptions::three(launch::detcd())).expect("folders and ports");
         for place in 0..2 {
-            let (is_done, said) = restore(&ours, place, from, &[]);
+            // A bump would also raise the auth revision.
+            let (is_done, said) = restore(&ours, place, from, &[UNBUMPED]);
             assert!(is_done, "{said}");
             ours.launch(place).expect("it starts");
         }

@@ -349,6 +349,6 @@ fn profiles_leave_no_temporary_file() {
         assert!(contains(&response, b"\r\n\r\n\x1f\x8b"), "{}", response.escape_ascii());
         let open = std::fs::read_dir(format!("/proc/{}/fd", cluster.pids()[0])).expect("it runs");
         let mut files = open.flat_map(|fd| fd?.path().read_link()).filter(|file| file.exists());
-        assert_eq!(files.find(|it| it.starts_with(std::env::temp_dir()) && !it.starts_with(cluster.folder())), None);
+        assert_eq!(files.find(|it| it.to_string_lossy().contains("/.tmp") && !it.starts_with(cluster.folder())), None);
     }
 }

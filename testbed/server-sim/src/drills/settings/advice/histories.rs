@@ -191,7 +191,7 @@ pub(super) async fn following_holder(drill: &Drill) -> DrillResult {
     operator.put(leader, "new").await?;
     sleep(SECOND).await;
     operator.check_value(holder, KEY, "new").await?;
-    let flags = format!("{} --election-timeout={}", operator.founding(), 500 * drill.pick(1, 2));
+    let flags = format!("{} --election-timeout={}", operator.founding(), 500 + 500 * drill.pick(0, 2));
     for (machine, image) in images {
         operator.mount(machine, image);
         operator.spawn(machine, &flags);
