@@ -5,6 +5,7 @@ import { useRef, useState } from "preact/hooks";
 import "uplot/dist/uPlot.min.css";
 
 import { UnknownOutcome, call, setSuspended, setToken, usePoll, useWindowEvent } from "./api";
+import { ignoreRepeatedClicks } from "./clicks";
 import { Banner, ClusterPage, useCluster } from "./cluster";
 import { OtherDrafts } from "./editor";
 import { forgetAll, hasDrafts, keepFor } from "./kept";
@@ -13,7 +14,7 @@ import { LeasesPage } from "./leases";
 import { type Query, href, keyHref, newKeyHref, parseHref } from "./links";
 import { LoadPage } from "./load";
 import "./style.css";
-import { Alert, Card, Loaded, ignoreRepeatedClick, submit, userName } from "./ui";
+import { Alert, Card, Loaded, submit, userName } from "./ui";
 
 /** Without a user, auth is disabled. */
 type Session = { user: string | null; root: boolean };
@@ -179,6 +180,6 @@ function setTheme(theme: string) {
 }
 
 setTheme(localStorage.getItem("theme") ?? "");
-addEventListener("click", ignoreRepeatedClick, { capture: true });
+ignoreRepeatedClicks();
 addEventListener("beforeunload", (event) => hasDrafts() && event.preventDefault());
 render(<App />, document.body);

@@ -164,25 +164,3 @@ export const submit = (action: (fields: Record<string, string>) => unknown) => (
   event.preventDefault();
   action(Object.fromEntries(new FormData(event.target as HTMLFormElement)) as Record<string, string>);
 };
-
-const DOUBLE_CLICK_MS = 500;
-const DOUBLE_CLICK_PIXELS = 10;
-let last = { time: -Infinity, x: 0, y: 0, label: "" };
-
-/** Drops the second click of a double click, which would land on whatever the first one has put under the pointer. */
-export function ignoreRepeatedClick(event: MouseEvent) {
-  const control = (event.target as Element).closest("button, a");
-  const isByKeyboard = event.detail === 0;
-  if (!control || isByKeyboard) return;
-  const click = { time: event.timeStamp, x: event.clientX, y: event.clientY, label: control.textContent };
-  // `detail` follows the system's setting, but may start again at 1 on another button.
-  const isOnAnotherButton =
-    control.matches("button") &&
-    click.label !== last.label &&
-    click.time - last.time < DOUBLE_CLICK_MS &&
-    Math.hypot(click.x - last.x, click.y - last.y) < DOUBLE_CLICK_PIXELS;
-  if (event.detail > 1 || isOnAnotherButton) {
-    event.preventDefault();
-    event.stopPropagation();
-  } else last = click;
-}

@@ -181,7 +181,11 @@ export function steps(page: Page) {
     shows: (name: string, text: string | RegExp) => region(name).filter({ hasText: text }).waitFor(),
     /** Goes back in the history. Playwright's own call waits for a load that Firefox does not report. */
     back: () => page.evaluate(() => history.back()),
-    click: (name: string) => page.getByRole("button", { name, exact: true }).click(),
+    /** Comes from elsewhere, because two quick clicks in one place are a double click. */
+    click: async (name: string) => {
+      await page.mouse.move(0, 0);
+      await page.getByRole("button", { name, exact: true }).click();
+    },
   };
 }
 
