@@ -25,6 +25,9 @@ const HEADER_BYTES: u64 = 16 << 10;
 const LEASE_BYTES: u64 = 64;
 /// The same for each value file that a checkpoint names.
 const VALUE_FILE_ENTRY_BYTES: u64 = 128;
+/// The same for the start of each term, of which a checkpoint has this many at most.
+const TERM_START_BYTES: u64 = 24;
+const TERM_STARTS_MAX: u64 = 1024;
 /// A store with value files also reserves this many of them.
 const RESERVED_VALUE_FILES: u64 = 2;
 
@@ -59,9 +62,10 @@ fn needed_bytes_min(config: &NodeConfig, view: &StoreView) -> u64 {
     state_bytes(view) + config.wal_segment_bytes + value_files * config.value_file_bytes
 }
 
-/// Returns whether a reserve is more than twice as large as a checkpoint of `view` and a segment can be.
-fn is_oversized(reserve_bytes: u64, config: &NodeConfig, view: &StoreView) -> bool {
-    let table_bytes = view.values_on_disk().files * VALUE_FILE_ENTRY_BYTES;
+/// Returns whether a reserve is more than twice as large as a checkpoint after `step` and a segment can be.
+fn is_oversized(reserve_bytes: u64, config: &NodeConfig, &StepEnd { view, status, .. }: &StepEnd<'_>) -> bool {
+    let terms = status.term.0.min(TERM_STARTS_MAX);
+    let table_bytes = view.values_on_disk().files * VALUE_FILE_ENTRY_BYTES + terms * TERM_START_BYTES;
     let bytes = needed_bytes_min(config, view) + HEADER_BYTES + table_bytes + view.auth().stored_bytes();
     reserve_bytes / 2 > bytes && reserve_bytes / 2 > bytes + view.leases_after(None).count() as u64 * LEASE_BYTES
 }
@@ -166,17 +170,18 @@ impl Files {
         }
     }
 
-    /// Checks what a step has done to the reserve, given the store after it.
+    /// Checks what a step has done to the reserve.
     pub(super) fn check_reserve_changes(
         &mut self,
         config: &NodeConfig,
-        view: &StoreView,
+        step: &StepEnd<'_>,
         is_full: bool,
     ) -> Result<(), Finding> {
+        let view = step.view;
         if let Some(bytes) = self.reserve_asked.take() {
             // A retry asks for less than the failed attempt, even if the state has shrunk since.
             let is_retry = bytes <= std::mem::replace(&mut self.reserve_asked_before, bytes);
-            if !is_retry && is_oversized(bytes, config, view) {
+            if !is_retry && is_oversized(bytes, config, step) {
                 return Err(
                     finding!("reserves {bytes} bytes for a state of {}", state_bytes(view)).about_file("reserve.tmp")
                 );
@@ -195,7 +200,7 @@ impl Files {
     /// Checks the size of the reserve of a member at rest.
     pub(super) fn check_reserve(&self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), Finding> {
         let (bytes, needed) = (step.disk.size_of(RESERVE_FILE).unwrap_or(0), needed_bytes_min(config, step.view));
-        if bytes < needed || is_oversized(bytes, config, step.view) {
+        if bytes < needed || is_oversized(bytes, config, step) {
             return Err(finding!("keeps a reserve of {bytes} bytes")
                 .but(Source::State, format!("its state and a segment take {needed}"))
                 .about_file("reserve.tmp"));

@@ -170,7 +170,7 @@ impl Running {
             self.is_checked = false;
             self.take_note(note, step, sizes)?;
         }
-        self.files.check_reserve_changes(&self.config, step.view, self.full_until.is_some())?;
+        self.files.check_reserve_changes(&self.config, step, self.full_until.is_some())?;
         self.compression.step_ended(&self.config, step)?;
         self.value_files.step_ended(step)?;
         self.memory.may_lack_space = self.full_until.is_some();
