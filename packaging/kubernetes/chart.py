@@ -126,10 +126,13 @@ def values(release: Release, client: Client) -> None:
     eventually("the rejection", lambda: "none of the allowed host names" in pod.log.read_text())
     put = {"key": encode("/shared/")}
     assert fails(lambda: client.call(pod, "kv/put", put), "permission denied")
-    release.apply(auth={"users": [{"name": "new", "write": ["/shared/"]}]})
+    app = {"name": "app", "readwrite": ["/app/"], "read": ["/shared/"]}
+    release.apply(auth={"users": [app, {"name": "new", "write": ["/shared/"]}]})
     release.kubectl("patch secret passwords --patch", json.dumps({"stringData": {"new": "n", "root": "changed"}}))
     eventually("the new user", lambda: client.call(pod, "kv/put", put, "new", "n"))
     eventually("root's password", lambda: client.call(pod, "auth/user/list", {}, "root", "changed"))
+    release.apply(auth={"users": [app]})
+    eventually("the deletion", lambda: "new" not in client.call(pod, "auth/user/list", {}, "root", "changed")["users"])
     for replicas in (2, 1, 2, 1, 2):
         release.scale(replicas)
         client.check("scaled")
