@@ -77,37 +77,42 @@ fn a_member_that_forgets_its_revisions_breaks_several_rules_in_one_run() {
     assert_eq!(checkers, ["serializability", "lives", "serializability"], "{run}");
 }
 
+/// Runs a scenario with users on `server`, and returns the lines of its history.
+fn history_with_users(server: &Path, guests_permille: u32) -> Vec<Value> {
+    let scenario = format!(
+        "nodes = 1\nphases = {{ warmup = 0, faults = '2s' }}\nreal.flags = ['--no-such-flag=1']
+        users = {{ users = 1, roles = 1, edits_per_minute = 600, guests_permille = {guests_permille} }}
+        [workload]\nops_per_second = 60\nopen_watches_max = 200
+        mix = {{ put = 4, watch = 4, admin = 1, hash = 1, others = 0 }}"
+    );
+    let is_detcd = server == launch::detcd();
+    let directory = tempdir().expect("a directory");
+    // etcd 3.7.4 has a race in the creation of watchers.
+    fs::write(directory.path().join("known.toml"), "race = 'right after its creation'").expect("written");
+    let mut command = real(directory.path(), server, &scenario);
+    command.args((!is_detcd).then_some("--known=known.toml"));
+    let run = result(command.arg("--keep"), 0);
+    assert_eq!(run["left_out"], json!(["--no-such-flag"]));
+    let history = fs::read_to_string(directory.path().join(run["history"].as_str().expect("a path"))).expect("kept");
+    let lines = Vec::from_iter(history.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")));
+    assert_eq!(lines[0]["server_version"].as_str().map(|version| version.starts_with("detcd ")), Some(is_detcd));
+    assert_eq!(lines[0]["users"], true);
+    lines
+}
+
 #[test]
 fn clients_log_in_defragment_and_request_progress_on_any_server() {
     if etcd::lacks_linux("`detcd-sim real`") {
         return;
     }
-    // Most watchers are denied, and few of the others request progress, so there must be many.
-    let scenario = "nodes = 1\nphases = { warmup = 0, faults = '3s' }\nreal.flags = ['--no-such-flag=1']
-        users = { users = 1, roles = 1, edits_per_minute = 600, guests_permille = 800 }
-        [workload]\nops_per_second = 60\nopen_watches_max = 200
-        mix = { put = 4, watch = 4, admin = 1, hash = 1, others = 0 }";
     for server in [launch::detcd()].into_iter().chain(etcd::peer("users on etcd")) {
-        let directory = tempdir().expect("a directory");
-        // etcd 3.7.4 has a race in the creation of watchers.
-        fs::write(directory.path().join("known.toml"), "race = 'right after its creation'").expect("written");
-        let mut command = real(directory.path(), &server, scenario);
-        command.args((server != launch::detcd()).then_some("--known=known.toml"));
-        let run = result(command.arg("--keep"), 0);
-        assert_eq!(run["left_out"], json!(["--no-such-flag"]));
-        let history =
-            fs::read_to_string(directory.path().join(run["history"].as_str().expect("a path"))).expect("kept");
-        let lines = Vec::from_iter(history.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")));
-        assert!(
-            lines[0]["server_version"]
-                .as_str()
-                .is_some_and(|it| it.starts_with("detcd ") == (server == launch::detcd()))
-                && lines[0]["users"] == true
-        );
-        assert!(lines.iter().any(|line| line["refused"] == "etcdserver: permission denied"));
-        assert!(lines.iter().any(|line| line["response"]["defragment"].is_object()));
+        let as_guests = history_with_users(&server, 1000);
+        assert!(as_guests.iter().any(|line| line["refused"] == "etcdserver: permission denied"));
+        // Only root may defragment, and a revocation ends a guest's watchers, often before they request progress.
+        let as_root = history_with_users(&server, 0);
+        assert!(as_root.iter().any(|line| line["response"]["defragment"].is_object()));
         let is_progress = |response: &Value| response["watch_id"] == -1 && response["created"].is_null();
-        assert!(lines.iter().any(|line| is_progress(&line["response"])));
+        assert!(as_root.iter().any(|line| is_progress(&line["response"])));
     }
 }
 
