@@ -11,7 +11,7 @@
 //!   agree on a new cluster. A sole founder is no such quorum once the cluster that it belongs to has served beside it.
 //!   Nor does an old copy of a removed member count, beside a member that may know of the removal.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_sim::check::{ServerExcuse, Source, Violation};
 use detcd_sim::finding;
@@ -58,7 +58,7 @@ struct Disk {
     number: ClusterNumber,
     /// The keys in its last response.
     keys: BTreeSet<u64>,
-    /// The cluster ID in that response.
+    /// The cluster ID in that response. A copy begins with the ID of its original.
     cluster: u64,
     /// The members that it has listed on this host, if they cannot have changed since.
     members: Vec<MachineId>,
@@ -101,6 +101,8 @@ pub(super) struct Ledger {
     seen: BTreeSet<u64>,
     first_seen: Vec<(Nanos, u64)>,
     members_changed_at: Nanos,
+    /// The last cluster ID of each disk, past ones included.
+    cluster_ids: BTreeMap<ClusterNumber, u64>,
     /// Whether any disk has come from an image or a backup.
     has_copies: bool,
     pub promises: Promises,
@@ -120,6 +122,7 @@ impl Ledger {
             seen: BTreeSet::new(),
             first_seen: Vec::new(),
             members_changed_at: 0,
+            cluster_ids: BTreeMap::new(),
             has_copies: false,
             promises,
         }
@@ -215,9 +218,8 @@ impl Ledger {
     /// Gives a host an empty disk, or a copy.
     pub fn replace_disk(&mut self, host: MachineId, origin: Origin) {
         let number = self.promises.found(origin);
-        let is_copy = origin != Origin::Unknown;
         // Older or restored data may never have known the wiped disks.
-        if is_copy {
+        if origin != Origin::Unknown {
             self.has_copies = true;
             self.promises.forget_rivals();
             self.hosts.iter_mut().for_each(|it| it.disk.last_key_before = None);
@@ -225,17 +227,19 @@ impl Ledger {
         let own = &mut self.hosts[host];
         let last_key = if own.disk.members.len() > 1 { own.disk.keys.last().copied() } else { None };
         own.has_lost_data |= own.disk.may_have_data && !own.disk.predates_restore;
-        own.disk = match is_copy {
-            true => Disk {
+        own.disk = match origin {
+            Origin::Recovery { from, .. } => Disk {
                 number,
+                cluster: self.cluster_ids.get(&from).copied().unwrap_or_default(),
                 keys: self.promises.keys(number),
                 may_have_data: true,
                 may_be_removed: own.was_removed,
                 guards: Some(Vec::new()),
                 ..Disk::default()
             },
-            false => Disk { number, last_key_before: last_key.or(own.disk.last_key_before), ..Disk::default() },
+            _ => Disk { number, last_key_before: last_key.or(own.disk.last_key_before), ..Disk::default() },
         };
+        self.cluster_ids.insert(number, own.disk.cluster);
     }
 
     /// Notes that a host's disk has come from a backup. The restored cluster takes each empty member for a late one.
@@ -269,7 +273,9 @@ impl Ledger {
 
     /// Notes the cluster ID with which a write was acknowledged.
     pub fn named_cluster(&mut self, host: MachineId, cluster: u64) {
-        self.hosts[host].disk.cluster = cluster;
+        let disk = &mut self.hosts[host].disk;
+        disk.cluster = cluster;
+        self.cluster_ids.insert(disk.number, cluster);
     }
 
     /// Judges the keys with which a write was acknowledged. `sent_at` is when it was sent.

@@ -170,3 +170,22 @@ fn a_wiped_member_of_a_former_cluster_may_join_a_restored_one() {
     [MachineId::at(2), M2, M1].into_iter().for_each(|host| reinstall(&mut ledger, host));
     assert_eq!(ledger.why_somebody_must_serve(), None);
 }
+
+#[test]
+fn a_copy_of_a_former_disk_disputes_only_a_cluster_with_its_id() {
+    for (new_id, expected) in [(7, None), (8, Some("a quorum has kept its disks"))] {
+        let mut ledger = running();
+        ledger.named_cluster(M2, 7);
+        let image = ledger.copy_of(M2, 5);
+        MachineId::first(3).for_each(|host| reinstall(&mut ledger, host));
+        ledger.stopping(M2);
+        ledger.replace_disk(M2, image);
+        for host in [M1, MachineId::at(2)] {
+            ledger.named_cluster(host, new_id);
+            assert_eq!(write_at(&mut ledger, host, 7, &[2]), None);
+            ledger.listed(host, 2, 7, MachineId::first(3).collect());
+        }
+        ledger.started(M2, 8, false);
+        assert_eq!(ledger.why_somebody_must_serve(), expected);
+    }
+}
