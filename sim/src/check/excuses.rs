@@ -89,7 +89,7 @@ excuses! {
 
     /// A token's use does not count until its member has been undisturbed for long enough to report it.
     Excuses TokenUseDuringFault = "permissions: token use during a fault",
-    /// In a run with members of the previous release, a watcher may outlast its permission.
+    /// On a member of the previous release, a watcher may outlast its permission.
     Excuses WatcherOfPreviousRelease = "permissions: previous release",
     /// A token may expire just after a use, before the report of that use is due.
     Excuses TokenUseUnreported = "permissions: unreported token use",

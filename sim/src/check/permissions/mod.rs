@@ -40,7 +40,7 @@ use bytes::Bytes;
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{AuthChange, InternalRaftRequest, WatchResponse};
 use detcd_core::proto::mvccpb::KeyValue;
-use detcd_core::types::{CallId, LogIndex, Revision};
+use detcd_core::types::{CallId, LogIndex, NodeId, Revision};
 use detcd_core::{Note, StoreView};
 use prost::Message;
 
@@ -56,7 +56,7 @@ use super::{
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{CallerRequest, IoEvent, Observation, Observed};
-use crate::sorted::SortedMap;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The checker's name.
 pub const NAME: &str = "permissions";
@@ -102,6 +102,8 @@ struct Watcher {
     allowed_in: Option<usize>,
     /// What its member may have resolved the caller to, each with the epoch.
     owners: Vec<(usize, Caller)>,
+    /// The members that may have run the previous release since its request.
+    previous_members: SortedSet<NodeId>,
 }
 
 /// Checks the authorization of requests against a reference model.
@@ -332,7 +334,9 @@ impl PermissionsCheck {
 
     /// Checks a response to a watcher that exists against the permissions of its user.
     fn check_open_watcher(&mut self, id: WatcherId, response: &WatchResponse) -> Result<(), Finding> {
-        let Some(Watcher { need, caller, owners, .. }) = self.watchers.get(&id) else { return Ok(()) };
+        let Some(Watcher { need, caller, owners, previous_members, .. }) = self.watchers.get(&id) else {
+            return Ok(());
+        };
         let sent_at = response.header.unwrap_or_default().revision;
         let may_be = |is_kept: bool, revisions: RangeInclusive<Revision>| {
             owners.iter().any(|(first, owner)| {
@@ -349,7 +353,7 @@ impl PermissionsCheck {
         if may_be(true, newest.mod_revision..=Revision::MAX) {
             return Ok(());
         }
-        if self.config.simulation.has_previous_release {
+        if previous_members.contains(&NodeId(response.header.unwrap_or_default().member_id)) {
             self.token_uses.excuses.count(Excuse::WatcherOfPreviousRelease);
             return Ok(());
         }
@@ -434,7 +438,14 @@ impl PermissionsCheck {
             HistoryEvent::WatchOpen { watcher, request, .. } => {
                 let need = Need::Keys(READ, request.key.clone(), request.range_end.clone());
                 let begun = Some(self.last_edit());
-                let opened = Watcher { need, caller: Caller::Nobody, begun, allowed_in: None, owners: Vec::new() };
+                let opened = Watcher {
+                    need,
+                    caller: Caller::Nobody,
+                    begun,
+                    allowed_in: None,
+                    owners: Vec::new(),
+                    previous_members: SortedSet::new(),
+                };
                 self.watchers.insert(*watcher, opened);
             }
             HistoryEvent::WatchReceive { watcher, response } => return self.received(*watcher, response),
@@ -569,11 +580,9 @@ impl ModelChecker for PermissionsCheck {
 
     fn interest(&self) -> Interest {
         use Detail::{Forward, ForwardReply, Wal};
-        Interest::HISTORY.and(Interest::MEMBERS).and(Interest::CALLERS).and(Interest::CALLS).with(&[
-            Wal,
-            Forward,
-            ForwardReply,
-        ])
+        let calls = Interest::HISTORY.and(Interest::MEMBERS).and(Interest::CALLERS).and(Interest::CALLS);
+        let interest = calls.with(&[Wal, Forward, ForwardReply]);
+        if self.config.simulation.has_previous_release { interest.with(&[Detail::Output]) } else { interest }
     }
 
     fn excuses(&self) -> Option<&Excuses> {
@@ -590,6 +599,9 @@ impl ModelChecker for PermissionsCheck {
             Observation::Io { machine, event } => self.io(machine, event),
             Observation::Stepped { machine, notes, view, .. } => {
                 (self.applied[machine], self.arriving) = ((self.applied[machine].1, view.applied()), None);
+                if self.config.simulation.has_previous_release && !cluster[machine].is_of_this_release {
+                    self.watchers.values_mut().for_each(|it| _ = it.previous_members.insert(cluster[machine].id));
+                }
                 if notes.with_rare().is_empty() {
                     return Ok(());
                 }
