@@ -2,8 +2,8 @@
 
     unshare --net --mount --pid --fork --mount-proc python3 chart.py BINARY DIR CASE...
 
-A case is a seed, which draws five steps, or `quorum`, `values` or `upgrade`. The PATH must have etcd, helm, kubectl,
-coredns and the programs of the control plane. All logs are in DIR.
+A case is a seed, which draws five steps, or `quorum`, `values`, `upgrade` or `plain`. The PATH must have etcd, helm,
+kubectl, coredns and the programs of the control plane. All logs are in DIR.
 """
 
 import argparse
@@ -24,6 +24,7 @@ from release import DEPLOYERS, SELECTOR, Client, Release, encode
 
 STEPS = 5
 REPLICAS_MAX = 5
+FROM_RELEASED = {"upgrade", "plain"}
 
 
 def fails(action: Callable[[], object], text: str) -> bool:
@@ -164,14 +165,31 @@ def upgrade(release: Release, client: Client, chart: Path) -> None:
     client.check("shrunk")
 
 
+def plain(release: Release, client: Client, chart: Path) -> None:
+    """A release with passwords and without TLS upgrades, and then grows."""
+    current = release.chart
+    release.chart = chart
+    release.values = {"replicas": 3, "tls": {"clientSecret": "", "peerSecret": ""}}
+    client.tls = None
+    release.apply(image={"tag": "released"})
+    eventually("a login", lambda: client.acknowledged)
+    client.anonymous_writes = 0
+    client.check("installed")
+    release.chart = current
+    release.apply(image={"tag": "current"}, minReadySeconds=0)
+    client.check("upgraded")
+    release.scale(4)
+    client.check("grown")
+
+
 def run_case(kubelet: Kubelet, case: str, released: Path) -> bool:
     release = Release(kubelet, f"case-{case}", DEPLOYERS[int(case) % len(DEPLOYERS) if case.isdigit() else 0])
     try:
         with contextlib.closing(Client(release)) as client:
             if case.isdigit():
                 sequence(release, client, int(case))
-            elif case == "upgrade":
-                upgrade(release, client, released / "packaging/helm/detcd")
+            elif case in FROM_RELEASED:
+                {"upgrade": upgrade, "plain": plain}[case](release, client, released / "packaging/helm/detcd")
             else:
                 {"quorum": quorum, "values": values}[case](release, client)
         release.uninstall()
@@ -190,8 +208,8 @@ def main() -> None:
     parser.add_argument("cases", nargs="+")
     parser.add_argument("--released", type=Path, help="the source tree of 0.3.0, with its binary `detcd` at the top")
     given = parser.parse_args()
-    if "upgrade" in given.cases and not given.released:
-        parser.error("upgrade requires --released")
+    if FROM_RELEASED.intersection(given.cases) and not given.released:
+        parser.error("upgrade and plain require --released")
     folder = given.dir.resolve()
     for tag, binary in {"current": given.binary, "released": given.released and given.released / "detcd"}.items():
         if binary:

@@ -117,8 +117,9 @@ class Client:
 
     def __init__(self, release: Release) -> None:
         self.release = release
-        self.tls = self.tls_without_certificate()
-        self.tls.load_cert_chain(release.app / "tls.crt", release.app / "tls.key")
+        tls = self.tls_without_certificate()
+        tls.load_cert_chain(release.app / "tls.crt", release.app / "tls.key")
+        self.tls: ssl.SSLContext | None = tls
         self.acknowledged: list[str] = []
         self.anonymous_writes = 0
         # The cluster ID and incarnation ID of every pod that has taken a write.
