@@ -59,35 +59,32 @@ impl Copier {
     /// Writes a copy as soon as the member has data, and then whenever it has changed and `interval` has passed. After
     /// an erasure it does not wait, and removes the former copy if it cannot replace it.
     pub fn start(host: &Host, dir: Arc<DataDir>, published: Arc<Published>, interval: Duration) -> io::Result<Copier> {
-        let ((stop, stops), (running, ended), own) = (watch::channel(false), oneshot::channel(), host.clone());
+        let (stop, stops) = watch::channel(false);
+        let (running, ended) = oneshot::channel();
         let (sender, mut requests) = mpsc::unbounded_channel();
         published.copy_requests.get_or_init(|| sender);
+        let own = host.clone();
         host.dedicated("snap-db", async move {
-            let (mut copied, mut due_at, mut last_erased) = (LogIndex(0), own.now(), 0);
+            let mut copied = LogIndex(0);
+            let mut due_at = own.now();
+            let mut last_erased = 0;
             while stops.has_changed().is_ok() {
                 let waiting: Vec<_> = std::iter::from_fn(|| requests.try_recv().ok()).collect();
-                let (is_last, NodeStatus { term, erased, .. }) = (*stops.borrow(), *published.status().borrow());
+                let is_last = *stops.borrow();
+                let NodeStatus { term, erased, .. } = *published.status().borrow();
                 let is_erasing = std::mem::replace(&mut last_erased, erased) < erased || !waiting.is_empty();
                 let is_due = is_last || is_erasing || own.now() >= due_at;
                 let view = is_due.then(|| published.view()).filter(|view| view.applied() > copied);
-                let mut is_erased = view.is_none();
+                let mut is_current = view.is_none();
                 if let Some(view) = view.filter(|view| !view.is_unloaded()) {
                     let applied = view.applied();
                     let written = write(&dir, view, term, &published);
-                    match &written {
-                        Ok(()) => copied = applied,
-                        Err(error) if is_erasing => {
-                            tracing::warn!(%error, "failed to write member/snap/db; removing the previous one")
-                        }
-                        Err(error) => {
-                            tracing::warn!(%error, "failed to write member/snap/db; keeping the previous one")
-                        }
-                    }
-                    is_erased = written.is_ok();
+                    is_current = written.inspect_err(|error| log_failure(error, is_erasing)).is_ok();
+                    copied = if is_current { applied } else { copied };
                     own.blocked().await;
                     due_at = own.now() + interval;
                 }
-                if is_erasing && (is_erased || remove(&dir).is_ok()) {
+                if is_erasing && (is_current || remove(&dir).is_ok()) {
                     waiting.into_iter().for_each(|request| request.send(()).unwrap_or_default());
                 }
                 if is_last {
@@ -104,6 +101,14 @@ impl Copier {
     pub async fn finish(self) {
         self.stop.send_replace(true);
         drop(self.ended.await);
+    }
+}
+
+fn log_failure(error: &io::Error, is_erasing: bool) {
+    if is_erasing {
+        tracing::warn!(%error, "failed to write member/snap/db; removing the previous one");
+    } else {
+        tracing::warn!(%error, "failed to write member/snap/db; keeping the previous one");
     }
 }
 

@@ -21,7 +21,7 @@ use super::{CallMetadata, SHORT_BYTES_MAX, Services};
 use crate::driver::stages::{Stage, StageTimes, Stages};
 use crate::load::report::Client;
 use crate::load::{Exchange, Load};
-use crate::logging::advice::{FREE_MEMORY, FREE_SPACE, REPLACE_MEMBER};
+use crate::logging::advice::{FOLLOW_ALARM, FREE_MEMORY, FREE_SPACE};
 use crate::logging::{limited, request_text};
 use crate::metrics::READ_ONLY_TXN;
 use crate::os::socket::origin;
@@ -420,7 +420,7 @@ impl Line<'_> {
         const START_MEMBERS: &str = "start or remove the members that are down; if none is, retry in five seconds";
         let (message, next_step) = match (why, self.name) {
             (Status::NoSpace, _) => (FAILED, FREE_SPACE),
-            (Status::Corrupt, _) => (FAILED, REPLACE_MEMBER),
+            (Status::Corrupt, _) => (FAILED, FOLLOW_ALARM),
             (Status::NoMemory, _) => (FAILED, FREE_MEMORY),
             (Status::DiskFull, _) => (FAILED, "free disk space on the members whose /health reports DISK FULL"),
             (Status::TooManyRequests, _) => (FAILED, "reduce the load, or look for a slow disk or a missing leader"),

@@ -13,6 +13,9 @@ pub const FREE_SPACE: &str =
 pub const REPLACE_MEMBER: &str = "replace the member that `etcdctl alarm list` names, then run \
     `etcdctl alarm disarm`; if it names none, no quorum has the same data, so restore one backup on all members";
 
+/// What to do about a request that a CORRUPT alarm has refused. The alarm may also be a dispute or a fence.
+pub const FOLLOW_ALARM: &str = "take the next step that was logged with the CORRUPT alarm";
+
 /// What to do about the CORRUPT alarm that stops the writes of a cluster which is being replaced.
 pub const KEEP_FENCE: &str = "nothing is corrupt: `detcd migrate` or `detcd takeover` has stopped the writes; to call \
     that off, run the same command with --undo";

@@ -103,18 +103,22 @@ impl Joins {
         match proof {
             PeerProof::Client if self.config.accounts.is_some() => Ok(Caller::Member),
             PeerProof::Client if !self.calls.published().auth_enabled() => Ok(Caller::Nobody),
-            _ if self.is_wanted_pod(urls).await => Ok(Caller::Member),
+            _ if self.is_wanted_pod(urls).await? => Ok(Caller::Member),
             PeerProof::Client => Ok(Caller::Nobody),
             _ => Err("without peer certificates, a new member must be a pod that the StatefulSet wants"),
         }
     }
 
-    async fn is_wanted_pod(&self, urls: &str) -> bool {
-        let Some(set) = &self.stateful_set else { return false };
+    async fn is_wanted_pod(&self, urls: &str) -> Result<bool, &'static str> {
+        let Some(set) = &self.stateful_set else { return Ok(false) };
         let Some(ordinal) = Url::parse_list(urls).ok().and_then(|urls| set.config.ordinal_of(&urls)) else {
-            return false;
+            return Ok(false);
         };
-        matches!(set.size().await, Size::Wants(wanted) if wanted.contains(&ordinal))
+        match set.size().await {
+            Size::Wants(wanted) => Ok(wanted.contains(&ordinal)),
+            Size::Stopped => Ok(false),
+            Size::Refused | Size::Unknown => Err("that member cannot read the StatefulSet from the Kubernetes API"),
+        }
     }
 }
 

@@ -40,14 +40,18 @@ impl DeclaredUsers {
     }
 
     pub async fn run(mut self) {
-        let (mut warning, mut previous) = (Repeated::default(), None);
-        // The files as of the last poll at which the member was ready.
-        let (mut freshness, mut polled) = (Freshness::doubtful(self.calls.host().now()), None);
+        let mut warning = Repeated::default();
+        let mut freshness = Freshness::doubtful(self.calls.host().now());
+        let mut was_waiting = false;
+        // The files as of the last poll, and as of the last poll at which the member was ready.
+        let mut previous = None;
+        let mut polled = None;
         while self.calls.status().phase.takes_part() {
             let config = self.config.clone();
             let files = self.calls.host().spawn_blocking(move || config.read()).await;
             let is_steady = previous.replace(files.clone()).as_ref() == Some(&files);
-            let (status, now) = (self.calls.status(), self.calls.host().now());
+            let status = self.calls.status();
+            let now = self.calls.host().now();
             let is_ready = status.readiness == Readiness::Ready;
             let polled = polled.get_or_insert_with(|| files.clone());
             if is_ready && (self.calls.awaits_auth() || self.calls.view().members().count() == 1) {
@@ -57,7 +61,15 @@ impl DeclaredUsers {
                 let have_changed = std::mem::replace(polled, files.clone()) != files;
                 freshness.poll(self.calls.view().auth().revision(), leads_in, have_changed, now);
             }
-            if self.is_responsible() && !freshness.is_doubtful(now) {
+            let is_responsible = self.is_responsible();
+            let is_waiting = is_responsible && freshness.is_doubtful(now);
+            if is_ready && !std::mem::replace(&mut was_waiting, is_waiting) && is_waiting {
+                tracing::info!(
+                    "another leader may have had newer files of declared users; \
+                     applying these once they change, or within two minutes"
+                );
+            }
+            if is_responsible && !is_waiting {
                 let errors = self.apply_all(files, is_steady).await;
                 let error = (!errors.is_empty()).then(|| errors.join("; "));
                 if let Some(error) = warning.due(error, self.calls.host().now()) {

@@ -134,7 +134,9 @@ impl Loaded {
             let Some(identity) = contents.identity.clone() else { break };
             // A client can list the hybrid group, and yet negotiate TLS 1.2.
             let is_hybrid = group.name() == NamedGroup::X25519MLKEM768;
-            let kx_groups = if is_hybrid { provider.kx_groups[..3].to_vec() } else { vec![*group] };
+            let is_fallback = |name| is_hybrid && matches!(name, NamedGroup::X25519 | NamedGroup::secp256r1);
+            let mut kx_groups = provider.kx_groups.clone();
+            kx_groups.retain(|it| it.name() == group.name() || is_fallback(it.name()));
             let provider = CryptoProvider { kx_groups, ..CryptoProvider::clone(&provider) };
             let server = ServerConfig::builder_with_details(provider.into(), Arc::new(WallClock));
             let server = server.with_protocol_versions(&versions).map_err(unfit)?;

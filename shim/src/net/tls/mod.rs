@@ -220,11 +220,12 @@ mod tests {
         let tls = Tls::new(Host::start(), TlsConfig { identity, ..TlsConfig::default() }).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots.add(own.cert.der().clone()).unwrap();
-        for first in 0..provider().kx_groups.len() {
+        let rotations = (0..provider().kx_groups.len()).map(|first| (first, &rustls::version::TLS13));
+        for (first, version) in rotations.chain([(0, &rustls::version::TLS12)]) {
             let mut provider = provider();
             provider.kx_groups.rotate_left(first);
             let client = rustls::ClientConfig::builder_with_provider(provider.into());
-            let client = client.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots.clone());
+            let client = client.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots.clone());
             let connector = TlsConnector::from(Arc::new(client.with_no_client_auth()));
             let (near, far) = tokio::net::UnixStream::pair().unwrap();
             let (connected, _accepted) = tokio::join!(

@@ -64,4 +64,16 @@ fn users_outlast_a_killed_etcd_a_backup_of_detcd_and_the_way_back() {
     run(&util, &restore.chain(flags.iter().map(String::as_str)).collect::<Vec<_>>());
     last.start_all().expect("etcd opens it");
     assert_eq!(questions.map(|words| ask(&last, words)), before);
+
+    // A restore by etcdutl ends the signed tokens from before it.
+    let auth_revision = |cluster: &Cluster| {
+        let (_, status) = ask(cluster, "auth status");
+        status.split_whitespace().last().and_then(|word| word.parse::<u64>().ok()).expect("the auth revision")
+    };
+    let mut converted = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
+    let flags = founding(&converted, 0);
+    let restore = ["snapshot", "restore", backup.to_str().expect("a name")].into_iter();
+    run(&util, &restore.chain(flags.iter().map(String::as_str)).collect::<Vec<_>>());
+    converted.start_all().expect("detcd converts it");
+    assert!(auth_revision(&converted) > auth_revision(&last));
 }

@@ -96,6 +96,7 @@ pub(super) async fn older_files(drill: &Drill) -> DrillResult {
     as_root(leader, "new").await?.move_leader(successor.unwrap_or_default()).await?;
     sleep(10 * SECOND).await;
     check_equal("when the password was set, after a change of the leader", set_at(), new)?;
+    ensure!(!members.logged("may have had newer files").is_empty(), "the new leader does not say that it waits");
     members.provision(follower, "root", "newest");
     members.wait("a password does not follow the new leader's file", || set_at() != new).await
 }
