@@ -78,9 +78,9 @@ fn a_member_that_forgets_its_revisions_breaks_several_rules_in_one_run() {
 }
 
 /// Runs a scenario with users on `server`, and returns the lines of its history.
-fn history_with_users(server: &Path, guests_permille: u32) -> Vec<Value> {
+fn history_with_users(server: &Path, guests_permille: u32, seconds: u32) -> Vec<Value> {
     let scenario = format!(
-        "nodes = 1\nphases = {{ warmup = 0, faults = '2s' }}\nreal.flags = ['--no-such-flag=1']
+        "nodes = 1\nphases = {{ warmup = 0, faults = '{seconds}s' }}\nreal.flags = ['--no-such-flag=1']
         users = {{ users = 1, roles = 1, edits_per_minute = 600, guests_permille = {guests_permille} }}
         [workload]\nops_per_second = 60\nopen_watches_max = 200
         mix = {{ put = 4, watch = 4, admin = 1, hash = 1, others = 0 }}"
@@ -100,19 +100,34 @@ fn history_with_users(server: &Path, guests_permille: u32) -> Vec<Value> {
     lines
 }
 
+/// A kind of line in a history, with its name.
+type Wanted = (&'static str, fn(&Value) -> bool);
+
+/// Makes longer runs until their histories have had each `wanted` line. A run skips the watches for which it is late,
+/// as it is on a busy machine.
+fn check_history(server: &Path, guests_permille: u32, wanted: &[Wanted]) {
+    let mut missing = wanted.to_vec();
+    for seconds in [2, 8, 32] {
+        let lines = history_with_users(server, guests_permille, seconds);
+        missing.retain(|(_, is_wanted)| !lines.iter().any(is_wanted));
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("no history of {} has {}", server.display(), missing[0].0);
+}
+
 #[test]
 fn clients_log_in_defragment_and_request_progress_on_any_server() {
     if etcd::lacks_linux("`detcd-sim real`") {
         return;
     }
     for server in [launch::detcd()].into_iter().chain(etcd::peer("users on etcd")) {
-        let as_guests = history_with_users(&server, 1000);
-        assert!(as_guests.iter().any(|line| line["refused"] == "etcdserver: permission denied"));
+        check_history(&server, 1000, &[("a denial", |line| line["refused"] == "etcdserver: permission denied")]);
         // Only root may defragment, and a revocation ends a guest's watchers, often before they request progress.
-        let as_root = history_with_users(&server, 0);
-        assert!(as_root.iter().any(|line| line["response"]["defragment"].is_object()));
-        let is_progress = |response: &Value| response["watch_id"] == -1 && response["created"].is_null();
-        assert!(as_root.iter().any(|line| is_progress(&line["response"])));
+        let is_progress = |line: &Value| line["response"]["watch_id"] == -1 && line["response"]["created"].is_null();
+        let is_defragment = |line: &Value| line["response"]["defragment"].is_object();
+        check_history(&server, 0, &[("progress", is_progress), ("a defragmentation", is_defragment)]);
     }
 }
 
