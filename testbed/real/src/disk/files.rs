@@ -126,14 +126,6 @@ impl Files {
         Ok(attributes(INodeNo(metadata.ino()), &metadata))
     }
 
-    /// Removes or replaces the entry at `path` by `change`, and counts the space that this frees.
-    fn displace(&self, path: &Path, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let last_link = fs::metadata(path).ok().filter(|metadata| metadata.nlink() == 1);
-        change()?;
-        self.disk.free(last_link.map_or(0, |metadata| 512 * metadata.blocks()));
-        Ok(())
-    }
-
     fn change_attributes(&self, ino: INodeNo, changes: &SetAttr) -> io::Result<FileAttr> {
         let node = self.node(ino)?;
         if let Some(size) = changes.size {
@@ -177,8 +169,12 @@ impl Filesystem for Files {
         let mut nodes = self.nodes();
         let Some((_, count)) = nodes.get_mut(&ino.0) else { return };
         *count = count.saturating_sub(references);
-        if *count == 0 {
-            nodes.remove(&ino.0);
+        // The kernel forgets a file without a name once its last descriptor is closed. Only that frees its space.
+        if *count == 0
+            && let Some((node, _)) = nodes.remove(&ino.0)
+            && node.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
+        {
+            self.disk.free(node.allocated_bytes.load(Relaxed));
         }
     }
 
@@ -246,10 +242,7 @@ impl Filesystem for Files {
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        finish(reply, || {
-            let path = self.path(parent, name)?;
-            self.displace(&path, || fs::remove_file(&path))
-        });
+        finish(reply, || fs::remove_file(self.path(parent, name)?));
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -272,7 +265,7 @@ impl Filesystem for Files {
             let from = self.path(parent, name)?;
             let to = self.path(new_parent, new_name)?;
             let flags = rustix::fs::RenameFlags::from_bits_retain(flags.bits());
-            self.displace(&to, || Ok(renameat_with(CWD, &from, CWD, &to, flags)?))
+            Ok(renameat_with(CWD, &from, CWD, &to, flags)?)
         });
     }
 
