@@ -198,7 +198,7 @@ def measure_stranding(detcd, go_probe, java, programs, folder):
             writes, reads, silent = summarize(seen, struck_at)
             watchers = "" if silent is None else f"{silent} of 6"
             print(f"| {fault} | {'on' if flags else 'off'} | {name} | {writes:.0f} % | {reads:.0f} % | {watchers} |")
-            assert name != "Go" or writes == reads == 0 and not (flags and silent)
+            assert name != "Go" or writes == reads == silent == 0
 
 
 if __name__ == "__main__":

@@ -187,6 +187,13 @@ impl Calls {
         }
     }
 
+    /// Waits until the member is stranded.
+    pub(crate) async fn stranded(&self) {
+        if self.published.status().wait_for(|status| status.is_stranded).await.is_err() {
+            std::future::pending().await
+        }
+    }
+
     /// Replaces the budgets, which are otherwise those without a memory limit.
     pub fn with_budgets(self, budgets: Budgets) -> Calls {
         Calls { streams_free: Arc::new(Semaphore::new(budgets.watch_streams)), budgets, ..self }

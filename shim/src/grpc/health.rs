@@ -1,9 +1,10 @@
-//! The standard gRPC health service, used by orchestrators and client load balancers (contract, section 1). Any member
-//! that responds reports `SERVING`. Use `/health` to check for quorum and alarms.
+//! The standard gRPC health service, used by orchestrators and client load balancers (contract, section 1). A member
+//! reports `SERVING` unless it is stranded. Use `/health` to check for quorum and alarms.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use detcd_core::NodeStatus;
 use detcd_wire::grpc::{Code, Status};
 use futures_util::{StreamExt, stream};
 use tokio_stream::Stream;
@@ -22,7 +23,7 @@ pub struct HealthCheckRequest {
 /// The response message of `grpc.health.v1.Health`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HealthCheckResponse {
-    /// [`SERVING`] or [`SERVICE_UNKNOWN`].
+    /// [`SERVING`], [`NOT_SERVING`] or [`SERVICE_UNKNOWN`].
     #[prost(int32, tag = "1")]
     pub status: i32,
 }
@@ -36,12 +37,13 @@ pub struct HealthListResponse {
 }
 
 const SERVING: i32 = 1;
+const NOT_SERVING: i32 = 2;
 const SERVICE_UNKNOWN: i32 = 3;
 
 impl Services {
     /// Implements `Health.Check`. Fails with `NotFound` for any service name but the empty one.
     pub(super) fn check_health(&self, request: &HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
-        match status_of(&request.service) {
+        match status_of(&request.service, &self.calls.status()) {
             SERVICE_UNKNOWN => Err(Status::new(Code::NotFound, "unknown service")),
             status => Ok(HealthCheckResponse { status }),
         }
@@ -49,22 +51,34 @@ impl Services {
 
     /// Implements `Health.List`.
     pub(super) async fn list_health(self: Arc<Self>, _: CallMetadata, (): ()) -> Result<HealthListResponse, Status> {
-        Ok(HealthListResponse { statuses: [(String::new(), HealthCheckResponse { status: status_of("") })].into() })
+        let status = status_of("", &self.calls.status());
+        Ok(HealthListResponse { statuses: [(String::new(), HealthCheckResponse { status })].into() })
     }
 
-    /// Implements `Health.Watch`: sends the status once, and keeps the stream open until the member stops.
+    /// Implements `Health.Watch`: sends the status and each change of it, until the member stops.
     pub(super) async fn watch_health(
         self: Arc<Self>,
         _: CallMetadata,
         request: HealthCheckRequest,
     ) -> Result<impl Stream<Item = Result<HealthCheckResponse, Status>>, Status> {
-        let status = HealthCheckResponse { status: status_of(&request.service) };
+        let changes = stream::unfold((self.calls.published().status(), None), move |(mut node, last)| {
+            let service = request.service.clone();
+            async move {
+                let status =
+                    status_of(&service, &*node.wait_for(|it| Some(status_of(&service, it)) != last).await.ok()?);
+                Some((Ok(HealthCheckResponse { status }), (node, Some(status))))
+            }
+        });
         let stopped = async move { self.stopped().await };
-        Ok(Abortable::new(stream::iter([Ok(status)]).chain(stream::pending()), stopped))
+        Ok(Abortable::new(changes.chain(stream::pending()), stopped))
     }
 }
 
 /// The status of the service with this name. Like etcd, a member knows the one without a name: itself.
-fn status_of(service: &str) -> i32 {
-    if service.is_empty() { SERVING } else { SERVICE_UNKNOWN }
+fn status_of(service: &str, node: &NodeStatus) -> i32 {
+    match service {
+        "" if node.is_stranded => NOT_SERVING,
+        "" => SERVING,
+        _ => SERVICE_UNKNOWN,
+    }
 }

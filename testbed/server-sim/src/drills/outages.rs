@@ -53,12 +53,20 @@ pub(super) async fn no_leader(drill: &Drill) -> DrillResult {
     links.iter().for_each(|(from, to)| drill.world.lock().tcp.network.mend(*from, *to));
     alone?;
     drill.wait_until_healthy().await?;
-    // The member may hear of the leader before its own connection to the leader is back. It is stranded until then.
+    // The member may hear of the leader before its own connection to the leader is back. It is stranded until then,
+    // which ends the watch.
     if demanding.unary::<pb::RangeResponse>(RANGE, &drill.keys()).await.is_err_and(|end| end.is(Status::Stranded)) {
         drill.wait_until_healthy().await?;
     }
-    let revision = drill.put(&demanding, drill.key(0), "").await?;
-    let response: pb::WatchResponse = kept.receive().await?;
+    let mut revision = drill.put(&demanding, drill.key(0), "").await?;
+    let response: pb::WatchResponse = match kept.receive().await {
+        Err(end) if end.is(Status::Stranded) => {
+            let mut next = drill.watch(&plain).await?;
+            revision = drill.put(&demanding, drill.key(0), "").await?;
+            next.receive().await?
+        }
+        other => other?,
+    };
     let has_event =
         response.events.first().and_then(|event| event.kv.as_ref()).is_some_and(|kv| kv.mod_revision == revision);
     skip_unless(response.compact_revision == 0 || !drill.world.compacts_itself())?;

@@ -10,15 +10,19 @@ use detcd_core::proto::v3lockpb::{LockRequest, LockResponse};
 use detcd_sim::machine::MachineId;
 use futures_util::future::{join, join_all};
 
-use super::cluster::{Members, call, check_error, machines};
-use crate::clients::raw::{End, PUT, RANGE, WATCH};
+use super::cluster::{Members, call, check_equal, check_error, machines};
+use crate::clients::raw::{End, PUT, RANGE, Session, WATCH};
 use crate::drills::{Drill, DrillResult};
 use crate::host::world::{SECOND, sleep, within};
 
 /// More than fit into most admission windows, so that some wait for their turn.
 const EARLIER_PUTS: usize = 200;
 
-/// A follower that cannot reach its leader refuses what it would hold. With the flag it sends its clients away.
+const SERVING: i32 = 1;
+const NOT_SERVING: i32 = 2;
+
+/// A follower that cannot reach its leader refuses what it would hold, and ends its watches. With the flag it sends its
+/// clients away.
 pub(super) async fn stranded_member(drill: &Drill) -> DrillResult {
     let members = Members::new(drill);
     let all @ [leader, follower, _] = machines();
@@ -33,8 +37,22 @@ pub(super) async fn stranded_member(drill: &Drill) -> DrillResult {
     sends_clients_away(&members, leader, follower).await
 }
 
+fn create_watcher() -> pb::WatchRequest {
+    let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
+    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+}
+
+/// Returns the status of gRPC's health service. Its response is encoded like a wrapped integer.
+async fn health(session: &Session<'_>) -> Result<i32, End> {
+    call(session, "grpc.health.v1.Health/Check", &()).await
+}
+
 async fn refuses_requests(members: &Members, leader: MachineId, follower: MachineId) -> DrillResult {
     let session = members.session(follower).await?;
+    let mut watch = session.open(WATCH).await?;
+    watch.send(&create_watcher());
+    watch.receive::<pb::WatchResponse>().await?;
+    check_equal("the health", health(&session).await?, SERVING)?;
     members.cut(leader, follower);
     let put = pb::PutRequest { key: "k".into(), ..Default::default() };
     let mut earlier = Vec::new();
@@ -58,15 +76,18 @@ async fn refuses_requests(members: &Members, leader: MachineId, follower: Machin
     session.unary::<pb::RangeResponse>(RANGE, &pb::RangeRequest { serializable: true, ..range }).await?;
     let errors = members.status(follower).await?.errors;
     ensure!(errors.iter().any(|error| error == Status::Stranded.message()), "Status has the errors {errors:?}");
+    let end = within(SECOND, watch.finish()).await;
+    ensure!(matches!(&end, Some(Err(end)) if end.is(Status::Stranded)), "a watch ends with {end:?}");
+    check_equal("the health of a stranded member", health(&session).await?, NOT_SERVING)?;
     members.reconnect(leader, follower).await?;
+    check_equal("the health afterwards", health(&session).await?, SERVING)?;
     Ok(session.unary::<pb::PutResponse>(PUT, &put).await.map(drop)?)
 }
 
 async fn sends_clients_away(members: &Members, leader: MachineId, follower: MachineId) -> DrillResult {
     let session = members.session(follower).await?;
     let mut watch = session.open(WATCH).await?;
-    let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
-    watch.send(&pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    watch.send(&create_watcher());
     watch.receive::<pb::WatchResponse>().await?;
     let lock = |name: &'static str| {
         let request = LockRequest { name: name.into(), lease: 0 };
