@@ -118,6 +118,13 @@ pub enum Event {
     },
     /// The follower gave up the snapshot that it was fetching.
     SnapshotFetchAbandoned,
+    /// The follower's disk has no space for a snapshot.
+    SnapshotLacksSpace {
+        /// About how much free space it needs, or 0 if the sender has not said.
+        needed_bytes: u64,
+        /// How much of that it has had.
+        available_bytes: u64,
+    },
     /// The follower has dropped its store, to load a snapshot that does not fit beside it.
     StoreUnloaded {
         /// The approximate memory that the store took.

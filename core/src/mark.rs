@@ -255,6 +255,8 @@ marks! {
         ValueFileWritten = "values: a file was written",
         /// A member wrote a value file while it loaded a checkpoint or a snapshot, or replayed its WAL.
         ValueFileWrittenWhileLoading = "values: a file was written while loading",
+        /// A follower wrote the large values of a snapshot only into value files, and not into its checkpoint.
+        SnapshotIntoValueFiles = "values: a snapshot went straight into files",
         /// The values that were still in use in one or more value files moved into a new one.
         ValueFilesCollected = "values: files were collected",
         /// A value file did not fit on the disk.

@@ -40,6 +40,7 @@ mod peers;
 mod read_ahead;
 mod replay;
 mod snapshots;
+mod space;
 mod store;
 
 use crate::config::NodeConfig;

@@ -664,6 +664,7 @@ impl Reading {
         let keys =
             (self.keyring.key_at(state.as_view().version(), is_new || recovered.is_encrypted()), self.entropy.take());
         let mut writer = Writer::open_encrypted(WalConfig::of(&self.config), recovered.start, keys, &mut self.disk);
+        writer.defer_allocation(writer.has_older_segment());
         let wait_for = if founds {
             let bootstrap = bootstrap_entries(self.config.cluster_id, &self.config.members);
             writer.append(bootstrap, Some(start.hard_state), None)

@@ -411,4 +411,7 @@ pub struct SnapshotChunk {
     /// The sender no longer holds that snapshot.
     #[prost(bool, tag = "6")]
     pub gone: bool,
+    /// In the first chunk, about how much disk space the snapshot takes. Releases before 0.7.0 send 0.
+    #[prost(uint64, tag = "7")]
+    pub total_bytes: u64,
 }

@@ -51,11 +51,18 @@ pub(crate) struct Listed {
 }
 
 /// The value files that exist or are being written, whether or not anything refers to them.
-#[derive(Default)]
 pub(crate) struct ValueDirectory {
     pub(crate) files: BTreeMap<u64, Listed>,
+    /// How much disk space new files may still take.
+    pub(crate) granted_bytes: u64,
     last_number: u64,
     reads: BTreeMap<DiskOp, Read>,
+}
+
+impl Default for ValueDirectory {
+    fn default() -> ValueDirectory {
+        ValueDirectory::new(&Listing::default())
+    }
 }
 
 impl ValueDirectory {
@@ -65,7 +72,7 @@ impl ValueDirectory {
         };
         let files: BTreeMap<u64, Listed> = listing.files.iter().filter_map(listed).collect();
         let last_number = files.keys().next_back().copied().unwrap_or(0);
-        ValueDirectory { files, last_number, reads: BTreeMap::new() }
+        ValueDirectory { files, granted_bytes: u64::MAX, last_number, reads: BTreeMap::new() }
     }
 
     /// Takes the keys of a loaded checkpoint's files. Returns those files that are missing or too short.

@@ -46,7 +46,7 @@ struct Built {
 enum Stage {
     Building(Pending<Built>),
     Allocating(DiskOp, Bytes),
-    /// The disk had no space.
+    /// The disk had no space, or the space is for others.
     Denied(Bytes),
     Writing(DiskOp),
     Syncing(DiskOp),
@@ -96,7 +96,7 @@ impl NewFile {
                 self.considered = considered;
                 if self.has_records() {
                     directory.files.insert(self.number, Listed { size_bytes: bytes.len() as u64, key: Some(self.key) });
-                    self.allocate(bytes, disk);
+                    self.allocate(bytes, directory, disk);
                 }
             }
             other => self.stage = other,
@@ -108,7 +108,12 @@ impl NewFile {
         !self.records.as_slice().is_empty()
     }
 
-    fn allocate(&mut self, bytes: Bytes, disk: &mut DiskQueue) {
+    fn allocate(&mut self, bytes: Bytes, directory: &mut ValueDirectory, disk: &mut DiskQueue) {
+        let Some(left_bytes) = directory.granted_bytes.checked_sub(bytes.len() as u64) else {
+            self.stage = Stage::Denied(bytes);
+            return;
+        };
+        directory.granted_bytes = left_bytes;
         let op = disk.issue(DiskAction::Allocate { file: self.name(), size_bytes: bytes.len() as u64 });
         self.stage = Stage::Allocating(op, bytes);
     }
@@ -118,10 +123,15 @@ impl NewFile {
         if let Stage::Denied(bytes) = &self.stage { Some(bytes.len() as u64) } else { None }
     }
 
+    /// Returns the size of the file, if the disk has had no space for it, or has yet to answer.
+    pub(crate) fn unconfirmed_bytes(&self) -> Option<u64> {
+        if let Stage::Allocating(_, bytes) = &self.stage { Some(bytes.len() as u64) } else { self.denied_bytes() }
+    }
+
     /// Retries the allocation that found the disk full, if there was one.
-    pub(crate) fn retry(&mut self, disk: &mut DiskQueue) {
+    pub(crate) fn retry(&mut self, directory: &mut ValueDirectory, disk: &mut DiskQueue) {
         if let Stage::Denied(bytes) = &self.stage {
-            self.allocate(bytes.clone(), disk);
+            self.allocate(bytes.clone(), directory, disk);
         }
     }
 

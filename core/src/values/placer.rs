@@ -1,7 +1,9 @@
 //! Writes one value file after another, for as long as a store has too many values in memory.
 
 use super::builder::{Builder, Choice};
+use super::directory::ValueDirectory;
 use super::new_file::{Io, NewFile};
+use crate::disk_queue::DiskQueue;
 use crate::state_machine::mvcc::Mvcc;
 use crate::state_machine::store::Store;
 
@@ -38,6 +40,16 @@ impl Placer {
     /// Returns whether a file is in progress, and does not wait for disk space.
     pub(crate) fn is_progressing(&self) -> bool {
         self.file.as_ref().is_some_and(|file| file.denied_bytes().is_none())
+    }
+
+    /// Returns whether a file waits for disk space.
+    pub(crate) fn is_denied(&self) -> bool {
+        self.file.is_some() && !self.is_progressing()
+    }
+
+    /// Retries the allocation that has found the disk full, if there was one.
+    pub(crate) fn retry(&mut self, directory: &mut ValueDirectory, disk: &mut DiskQueue) {
+        self.file.iter_mut().for_each(|file| file.retry(directory, disk));
     }
 
     /// Does all that is possible now for a store that is being loaded, and returns whether a file was completed. The

@@ -91,6 +91,8 @@ pub struct Writer {
     next: NextSegment,
     /// Whether the next segment's allocation is suspended, to leave the free disk space to another writer.
     yields: bool,
+    /// Whether the next segment is allocated only once it is needed.
+    defers: bool,
     watermarks: Watermarks,
     sealing: Sealing,
     /// While opening: the range of the current segment that must be zeroed.
@@ -538,6 +540,12 @@ impl Writer {
     /// While set, it allocates no new segment and behaves as if the disk were full.
     pub fn yield_space(&mut self, yields: bool) {
         self.yields = yields;
+    }
+
+    /// Sets whether the WAL lets the disk reserve allocate first. Unlike with [`Writer::yield_space`], it accepts all
+    /// appends meanwhile.
+    pub(crate) fn defer_allocation(&mut self, defers: bool) {
+        self.defers = defers;
     }
 
     /// Writes and fsyncs the durability watermark if it is out of date. The writer also does this by itself after every

@@ -39,7 +39,7 @@ fn swept(scenario: &str, args: &[&str]) -> Value {
 
 #[test]
 fn a_small_cluster_survives_a_crash_at_any_moment_of_any_member() {
-    let max = crate::sized(20, 200);
+    let max = crate::sized(24, 200);
     let mut torn = 0;
     for node in ["1", "2", "3"] {
         let swept = swept(SMALL, &["--node", node, "--max", &max.to_string()]);

@@ -191,6 +191,11 @@ impl InFlight {
         is_at_limit.then_some(Delay::Counting)
     }
 
+    /// Returns about how much the entries in flight add to the store.
+    pub(crate) fn added_bytes(&self) -> u64 {
+        self.totals.put_bytes.saturating_add_signed(self.totals.kept_bytes)
+    }
+
     /// Returns why a write that keeps values may have to wait now.
     pub(crate) fn keeping(&self) -> Option<Delay> {
         self.entries.front().filter(|_| self.totals.kept_bytes > 0).map(|(index, _)| Delay::Keeping(*index))

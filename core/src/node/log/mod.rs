@@ -27,6 +27,7 @@ use crate::node::log::priorities::Priorities;
 use crate::node::log::short_learners::ShortLearners;
 use crate::node::log::successors::Successors;
 use crate::node::log::writes::WritesInFlight;
+use crate::node::space::Grants;
 use crate::node_status::Role;
 use crate::state_machine::value_file::VALUE_FILE_MAGIC;
 use crate::state_machine::{Command, StoreView};
@@ -81,8 +82,14 @@ pub(crate) struct Log {
     pub(crate) ticks: u64,
     /// Whether an entry was rejected for lack of disk space since the WAL last gained space.
     pub(crate) has_refused_for_space: bool,
-    /// Whether the disk has less space left than the next checkpoint needs.
-    pub(crate) lacks_reserve: bool,
+    /// The last decisions of the account of disk space.
+    pub(crate) grants: Grants,
+    /// The size of the last write that the account has refused, for as long as it would again.
+    refused_write_bytes: u64,
+    /// Whether a checkpoint is about to free space for the value file that is being placed.
+    pub(crate) awaits_checkpoint: bool,
+    /// Whether values that should go to disk stay in memory, which is scarce.
+    pub(crate) lacks_memory_and_disk: bool,
     /// The last index at the time when a snapshot did not fit on the disk. The disk counts as full until it changes.
     pub(crate) snapshot_refused_at: Option<LogIndex>,
     /// The last index at the time when the leader's entries did not fit.
@@ -120,7 +127,10 @@ impl Log {
             linger_until: Instant::default(),
             ticks: 0,
             has_refused_for_space: false,
-            lacks_reserve: false,
+            grants: Grants::default(),
+            refused_write_bytes: 0,
+            awaits_checkpoint: false,
+            lacks_memory_and_disk: false,
             snapshot_refused_at: None,
             entries_refused_at: None,
             lacked_space: false,
@@ -166,13 +176,13 @@ impl Log {
         view: &StoreView,
         data: bytes::Bytes,
     ) -> Result<(), ProposeError> {
+        let term = self.consensus.soft_state().term;
+        self.in_flight.prune(term, view.applied());
         self.check_space(EntryKind::Normal, &data)?;
         let lag = self.consensus.commit().0 - view.applied().0;
         if lag > ctx.config.apply_lag_max {
             return Err(ProposeError::Busy);
         }
-        let term = self.consensus.soft_state().term;
-        self.in_flight.prune(term, view.applied());
         let admitted = self.in_flight.admit(ctx, (view, self.consensus.applied().term == term), &data)?;
         self.consensus.propose(data).map_err(|refusal| match refusal {
             Refusal::NotLeader => ProposeError::NotLeader,
@@ -209,6 +219,9 @@ impl Log {
         if !self.has_space_to_propose(kind, data) {
             self.lacked_space = true;
             self.has_refused_for_space = true;
+            if data.len() as u64 >= self.grants.write_bytes {
+                self.refused_write_bytes = data.len() as u64;
+            }
             return Err(ProposeError::NoSpace);
         }
         if self.full_peers.blocks_quorum && !disk_space::is_relief(kind, data) {

@@ -11,7 +11,6 @@ use crate::contract::{Response, Status};
 use crate::effect::{DiskAction, Outputs};
 use crate::mark::Mark;
 use crate::node::member::Member;
-use crate::node::snapshots::value_files::is_cramped;
 use crate::proto::etcdserverpb as pb;
 use crate::seed;
 use crate::snapshot::CHECKPOINT_DIR;
@@ -165,7 +164,7 @@ impl Member {
         if self.snapshots.checkpoints.is_busy() {
             return None;
         }
-        if is_cramped(&self.log, &self.store) {
+        if self.log.lacks_reserve() || self.log.writer.lacks_space() || self.store.values.denied_bytes().is_some() {
             return Some(Obstacle::FullDisk);
         }
         let Stage::Rewriting { last_file, .. } = *stage else { return None };
@@ -287,6 +286,7 @@ impl Member {
             && self.snapshots.checkpoints.newest_index() > after
             && self.snapshots.receiving.is_idle()
             && self.snapshots.damaged_files.is_empty()
+            && !self.snapshots.reserve.is_oversized()
             && self.log.value_files.files.range(..=last_file).all(|(number, _)| is_clean(number))
     }
 }

@@ -74,8 +74,8 @@ impl Member {
         if self.is_dropped_before_version_6(from, &bytes, out) {
             return;
         }
-        if self.log.writer.lacks_space() && !self.log.has_space_to_receive(&bytes) {
-            // The WAL has no space for these entries, so they must not be acknowledged. The leader retries.
+        if !self.log.has_space_to_receive(&bytes) {
+            // The disk has no space for these entries, so they must not be acknowledged. The leader retries.
             self.log.has_refused_for_space = true;
             self.log.entries_refused_at = Some(self.log.consensus.last());
             out.mark(Mark::EntriesWithoutRoom);

@@ -190,7 +190,7 @@ impl Member {
         log.advance_ticks();
         snapshots.sending_tick(ctx, log, store, maintenance.memory.is_scarce, maintenance.memory.is_low(), out);
         store.tick_values(ctx, log, out);
-        snapshots.tick_value_files(ctx, log, store, out);
+        snapshots.tick_value_files(ctx, log, store);
     }
 
     fn tick_requests(&mut self, out: &mut Outputs) {
@@ -203,7 +203,8 @@ impl Member {
         // Each checkpoint needs a higher index.
         let checkpoints = &self.snapshots.checkpoints;
         let needs_entry = self.rewrite_needs_entry()
-            || checkpoints.frees_files && checkpoints.newest_index() == self.log.consensus.last();
+            || checkpoints.frees_files && checkpoints.newest_index() == self.log.consensus.last()
+            || self.log.grants.is_tight && self.log.writer.waits_for_entry();
         let Member { ctx, clients, log, store, maintenance, .. } = self;
         maintenance.attributes.publish(ctx, clients, log, store, out);
         if needs_entry {

@@ -18,7 +18,7 @@ use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::checkpoint_file::{CheckpointFile, FileProgress};
 use crate::node::snapshots::reserve::ReserveProgress;
 use crate::node::store::Store;
-use crate::snapshot::{SEALED_MAGIC, SnapshotWriter, checkpoint_name};
+use crate::snapshot::{SEALED_MAGIC, SnapshotWriter, checkpoint_name, snapshot_bytes};
 use crate::state_machine::{StateMachine, StoreView};
 use crate::types::{DiskOp, JobId, LogIndex, WriteId};
 use crate::wal::Claim;
@@ -26,8 +26,8 @@ use crate::wal::Claim;
 /// The size that an entry counts for in addition to its data. It equals the overhead of an MVCC record.
 const ENTRY_FLAT_BYTES: u64 = 64;
 
-/// On a full disk, a checkpoint is due when the log has grown by the state's size divided by this number.
-const CRAMPED_GROWTH: u64 = 8;
+/// The maximum size of a checkpoint's header, which lists the members.
+const HEADER_BYTES_MAX: u64 = 16 << 10;
 
 /// The number of chunks in one write while compression has work. Each disk completion then waits behind large steps,
 /// and with single chunks the WAL would grow to many times the size of the checkpoint. It is also the
@@ -76,6 +76,8 @@ struct Writing {
     /// What remains to be written of the state. The driver drops it in the end, which may be slow.
     view: StoreView,
     file: CheckpointFile,
+    /// An upper bound on the file's final size.
+    bytes_max: u64,
     /// The previous `state_bytes` and `applied_bytes`, which are restored if this checkpoint is abandoned.
     before: (u64, u64),
     value_files: BTreeSet<u64>,
@@ -157,6 +159,17 @@ impl Checkpoints {
     pub(crate) fn is_busy(&self) -> bool {
         self.writing.is_some() || self.pending_record.is_some()
     }
+
+    /// Returns the final and the present size of the checkpoint that is replacing the newest, or zeros.
+    pub(super) fn new_bytes(&self) -> (u64, u64) {
+        let pending_bytes = self.pending_extent.size_bytes;
+        self.writing.as_ref().map_or((pending_bytes, pending_bytes), |it| (it.bytes_max, it.file.written_bytes()))
+    }
+}
+
+/// Returns an upper bound on the size of the next checkpoint. A record's stored size exceeds its size in the file.
+pub(super) fn checkpoint_bytes(store: &Store) -> u64 {
+    snapshot_bytes(store.state.as_view()) + HEADER_BYTES_MAX
 }
 
 /// Returns the size of the state in a checkpoint of this member.
@@ -172,7 +185,7 @@ fn stagger_percent(ctx: &NodeContext, store: &Store) -> u64 {
 }
 
 impl Snapshots {
-    /// Starts a checkpoint if one is due, maintains the disk reserve, and writes the next chunk of the current
+    /// Starts a checkpoint if one is due, divides the disk's space, and writes the next chunk of the current
     /// checkpoint.
     pub(crate) fn checkpoint_step(&mut self, ctx: &NodeContext, log: &mut Log, store: &Store, out: &mut Outputs) {
         if self.checkpoint_is_due(ctx, log, store) {
@@ -181,18 +194,17 @@ impl Snapshots {
             let file = CheckpointFile::new(&meta, log.writer.generate_key(SEALED_MAGIC), Some(chunks));
             let before = (self.checkpoints.state_bytes, self.checkpoints.applied_bytes);
             let value_files = store.state.as_view().store.mvcc.history.files.numbers().collect();
-            self.checkpoints.writing = Some(Writing { meta, view: store.state.view(), file, before, value_files });
+            let bytes_max = checkpoint_bytes(store);
+            let view = store.state.view();
+            self.checkpoints.writing = Some(Writing { meta, view, file, bytes_max, before, value_files });
             self.checkpoints.began(&store.state);
             out.mark(Mark::CheckpointBegun);
         }
-        if (log.lacks_reserve || log.writer.lacks_space()) && self.checkpoints.newest.is_some() {
+        if log.grants.is_tight && self.checkpoints.newest.is_some() {
             // The segment with the newest snapshot record may be released as soon as an entry follows it.
             log.writer.release_rest(self.checkpoints.newest_index.next(), &mut log.disk);
         }
-        let is_busy = self.checkpoints.is_busy() || !self.receiving.is_idle();
-        self.reserve.maintain(ctx, log, store, is_busy);
-        // The reserve's space is for the checkpoint file. Once that is done, its snapshot record may need a segment.
-        log.writer.yield_space(self.checkpoints.writing.is_some() && self.reserve.is_gone());
+        self.account(ctx, log, store, out);
         let is_memory_scarce = self.memory().reaches(MemoryUse::WARNING_PERCENT);
         let Some(writing) = &mut self.checkpoints.writing else { return };
         if writing.file.is_idle() {
@@ -212,6 +224,19 @@ impl Snapshots {
         self.receiving.placer.file.iter_mut().for_each(|file| file.job_done(id, &mut log.value_files, &mut log.disk));
     }
 
+    /// Returns whether a checkpoint is being written on a tight disk, or is about to begin without a further entry.
+    pub(super) fn will_free_space(&self, ctx: &NodeContext, log: &Log, store: &Store) -> bool {
+        let Checkpoints { newest_index, not_before_tick, .. } = self.checkpoints;
+        let may = store.applied() > newest_index
+            && log.ticks >= not_before_tick
+            && self.receiving.is_idle()
+            && !ctx.is_stopping
+            && log.writer.has_space_for(0, Claim::Relief);
+        let frees =
+            || log.writer.has_segment_before(store.applied().next()) || self.is_checkpoint_worthwhile(ctx, log, store);
+        self.checkpoints.writing.is_some() || may && frees()
+    }
+
     fn checkpoint_is_due(&self, ctx: &NodeContext, log: &Log, store: &Store) -> bool {
         let Checkpoints { newest_index, state_bytes, applied_bytes, not_before_tick, frees_files, .. } =
             self.checkpoints;
@@ -219,21 +244,15 @@ impl Snapshots {
         // A new cluster version needs a checkpoint: an older binary rejects its format, but would skip unknown entries.
         let raised = store.state.as_view().version() > self.checkpoints.version;
         let is_free = !self.checkpoints.is_busy() && self.receiving.is_idle();
-        let may = is_free && !ctx.is_stopping && !self.reserve.needs_first_allocation(log);
+        let may = is_free && !ctx.is_stopping && !(self.reserve.is_unsettled() && log.grants.may_reserve);
         let long = since >= ctx.config.checkpoint_entries.max(1) || applied_bytes >= ctx.config.log_bytes_max;
         let growth_bytes = state_bytes / 100 * ctx.config.checkpoint_growth_percent;
         let is_turn = |excess_bytes| excess_bytes >= growth_bytes / 100 * stagger_percent(ctx, store);
         let grown = long && applied_bytes.checked_sub(growth_bytes).is_some_and(is_turn);
-        // When the WAL is out of space, a checkpoint releases its old segments, ideally before a write is rejected. The
-        // state must have grown, or every write would cause a checkpoint.
-        let cramped =
-            (log.has_refused_for_space || log.writer.lacks_space()) && applied_bytes >= state_bytes / CRAMPED_GROWTH;
-        // Without a reserve, a checkpoint of a state that has shrunk frees the difference.
-        let shrunk =
-            log.lacks_reserve && stored_bytes(&store.state) < state_bytes / CRAMPED_GROWTH * (CRAMPED_GROWTH - 1);
+        let frees_segment = log.grants.is_tight && log.writer.has_segment_before(store.applied().next());
         // The state may have grown since the tick that set `frees_files`.
         let frees_space = || may && frees_files && self.is_checkpoint_worthwhile(ctx, log, store);
-        let wanted = raised || grown || since > 0 && (cramped || shrunk || frees_space() || !log.writer.has_space());
+        let wanted = raised || grown || since > 0 && (frees_segment || frees_space());
         let rewrites = self.checkpoints.rewrite_at(log).is_some_and(|index| index <= store.applied());
         may && (wanted || rewrites) && log.ticks >= not_before_tick && log.writer.has_space_for(0, Claim::Relief)
     }
@@ -256,8 +275,8 @@ impl Snapshots {
                 if let Some(writing) = &mut self.checkpoints.writing {
                     writing.file.retry(&mut log.disk);
                 }
-                self.receiving.retry_file(&mut log.disk);
-                store.values.collection.retry(&mut log.disk);
+                self.receiving.retry_files(log);
+                store.values.retry(log);
                 return Ok(());
             }
         }
@@ -266,10 +285,7 @@ impl Snapshots {
             match writing.file.disk_done(op, result, &mut log.disk)? {
                 FileProgress::NotOurs => {}
                 FileProgress::Busy | FileProgress::Wrote => return Ok(()),
-                FileProgress::NoSpace if self.reserve.release(rest_bytes, &mut log.disk) => {
-                    out.mark(Mark::ReserveSpent);
-                    return Ok(());
-                }
+                FileProgress::NoSpace if self.reserve.request(rest_bytes) => return Ok(()),
                 FileProgress::NoSpace => {
                     out.mark(Mark::CheckpointWithoutRoom);
                     self.checkpoints.not_before_tick = log.ticks + RETRY_TICKS;
@@ -300,6 +316,7 @@ impl Snapshots {
             self.checkpoints.applied_bytes += applied_bytes;
             // It may have been due because the cluster has a newer version.
             self.checkpoints.version = 0;
+            self.reserve.recall();
         }
     }
 
@@ -344,6 +361,8 @@ impl Snapshots {
         self.checkpoints.newest_key = self.checkpoints.pending_key;
         self.checkpoints.newest_extent = std::mem::take(&mut self.checkpoints.pending_extent);
         log.writer.release_before(meta.index.next(), &mut log.disk);
+        self.reserve.recall();
+        self.reserve.expect_space();
         out.mark(Mark::CheckpointDurable);
     }
 }

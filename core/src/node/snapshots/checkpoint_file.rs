@@ -96,6 +96,11 @@ impl CheckpointFile {
         Some(self.encoder.as_ref()?.writer.as_ref()?.view())
     }
 
+    /// Returns whether this member has encoded the file, which then names its value files.
+    pub(crate) fn is_own(&self) -> bool {
+        self.view().is_some()
+    }
+
     /// Returns whether the file is ready for the next chunk.
     pub(crate) fn is_idle(&self) -> bool {
         matches!(self.stage, Stage::Idle)

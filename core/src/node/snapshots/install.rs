@@ -47,6 +47,8 @@ pub(super) struct Accepted {
     /// The master key of its file.
     pub(super) key: Option<KeyId>,
     file_bytes: u64,
+    /// Whether the file names the value files of its state, instead of having their values.
+    refers: bool,
     hard_state: Option<HardState>,
 }
 
@@ -64,6 +66,13 @@ impl Installing {
             Stage::Loading { read_back, .. } => Some(read_back),
             Stage::Recording { .. } => None,
         }
+    }
+
+    /// Describes the shortage of a disk on which the values that have been loaded so far do not fit.
+    pub(super) fn shortage(&self) -> Event {
+        let file_bytes = self.accepted.file_bytes;
+        let available_bytes = file_bytes + self.loading().map_or(0, ReadBack::read_bytes);
+        Event::SnapshotLacksSpace { needed_bytes: 2 * file_bytes, available_bytes }
     }
 
     /// Returns the memory that the snapshot's state takes so far.
@@ -96,7 +105,9 @@ impl Installing {
         {
             out.mark(Mark::ValueFileWrittenWhileLoading);
         }
-        if !placer.is_progressing() {
+        // Without disk space, the values stay in memory only for as long as that is plentiful.
+        let is_stuck = placer.is_denied() && headroom.reaches(MemoryUse::RECOVERED_PERCENT, self.memory_bytes());
+        if !placer.is_progressing() && !is_stuck {
             self.continue_loading(ctx, log, headroom);
         }
     }
@@ -129,8 +140,10 @@ impl Snapshots {
         out.notes.push(Note::Installing { index: meta.index, term: meta.term });
         store.discard_unapplied(out);
         let file_bytes = file.written_bytes();
+        let hard_state = ready.hard_state;
         let accepted =
-            Accepted { from: announced.from, meta, key: file.key(), file_bytes, hard_state: ready.hard_state };
+            Accepted { from: announced.from, meta, key: file.key(), file_bytes, refers: file.is_own(), hard_state };
+        self.receiving.needs_copy = false;
         match received {
             Received::InMemory(state) => self.record_snapshot(ctx, log, accepted, state, out),
             Received::OnDisk { .. } => {
@@ -193,7 +206,11 @@ impl Snapshots {
         log.writes.begin(write, ctx.now);
         self.checkpoint_replaced(log, &state, write, accepted.meta.clone(), out);
         self.checkpoints.pending_key = accepted.key;
-        self.checkpoints.pending_extent = Extent { size_bytes: accepted.file_bytes, ..Extent::default() };
+        let value_files = state.as_view().store.mvcc.history.files.numbers().filter(|_| accepted.refers).collect();
+        self.checkpoints.pending_extent = Extent { size_bytes: accepted.file_bytes, value_files };
+        if accepted.refers {
+            out.mark(Mark::SnapshotIntoValueFiles);
+        }
         self.receiving.placer = Placer::default();
         self.receiving.installing = Some(Installing { accepted, stage: Stage::Recording { write, state } });
     }

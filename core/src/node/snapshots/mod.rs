@@ -1,5 +1,6 @@
 //! Copies of the whole state: checkpoints on this member's disk, and snapshots that are sent between members.
 
+mod accounting;
 pub(crate) mod checkpoint;
 pub(crate) mod checkpoint_file;
 mod headroom;
@@ -28,6 +29,8 @@ pub(crate) struct Snapshots {
     pub(crate) sending: Sending,
     pub(crate) receiving: Receiving,
     pub(crate) reserve: Reserve,
+    /// The tick since which the WAL has needed a segment urgently, while no checkpoint was being written.
+    wal_waits_since: Option<u64>,
     pub(crate) grace: Grace,
     /// Damaged files, which are kept until the member has been rebuilt from its peers.
     pub(crate) damaged_files: Vec<FileName>,
@@ -43,6 +46,7 @@ impl Snapshots {
             sending,
             receiving,
             reserve: Reserve::default(),
+            wal_waits_since: None,
             grace: Grace::default(),
             damaged_files,
         }

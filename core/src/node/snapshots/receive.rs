@@ -4,6 +4,9 @@
 //! The snapshot's state is built beside the member's own for as long as both fit into memory (`headroom.rs`). Otherwise
 //! it is only written, and then verified on disk. A learner gives up a snapshot that does not fit by itself.
 //!
+//! The file is a copy of the chunks, unless the store has value files and both states fit. The values then go straight
+//! into value files, and the member writes a checkpoint that names those, so that the disk holds each value only once.
+//!
 //! Chunks are fetched while earlier ones are being written. The receiver keeps contacting the sender until the snapshot
 //! is installed, so that a slow disk is not mistaken for a dead follower.
 
@@ -14,7 +17,6 @@ use bytes::Bytes;
 
 use super::send;
 use crate::activity::Event;
-use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Outputs};
 use crate::encryption::KeyId;
 use crate::input::{DiskError, DiskReply, MemoryUse};
@@ -32,7 +34,7 @@ use crate::node::snapshots::window::chunks_in_flight_max;
 use crate::node::store::Store;
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
-use crate::snapshot::{SEALED_MAGIC, SnapshotError, SnapshotLoader, checkpoint_name};
+use crate::snapshot::{SEALED_MAGIC, SnapshotError, SnapshotLoader, SnapshotWriter, checkpoint_name};
 use crate::state_machine::{StateMachine, StoreView};
 use crate::time::Instant;
 use crate::types::{DiskOp, NodeId, Term};
@@ -44,6 +46,9 @@ const IDLE_ELECTION_TIMEOUTS: u32 = send::IDLE_ELECTION_TIMEOUTS + 1;
 
 /// The maximum number of chunks in one write. A write takes two round trips through the driver, whatever its size.
 const CHUNKS_PER_WRITE_MAX: usize = 8;
+
+/// After a snapshot has found the disk full, the next one waits this many times as long as that attempt has taken.
+const FULL_DISK_PAUSE_FACTOR: u32 = 4;
 
 /// The state of an incoming snapshot transfer.
 #[derive(Default)]
@@ -60,6 +65,10 @@ pub(crate) struct Receiving {
     next_fetch_at: Instant,
     /// The number of recent retries. They back off, because a slow link also has to carry every resent chunk.
     retries: u32,
+    /// Whether the last snapshot turned out not to fit beside the member's store, when its chunks were already gone.
+    pub(super) needs_copy: bool,
+    /// Announcements are ignored until then, because the disk was full.
+    paused_until: Instant,
 }
 
 /// A snapshot that a leader has announced in a Raft message.
@@ -80,14 +89,17 @@ struct Fetch {
     /// Whether the last chunk has arrived.
     is_whole: bool,
     received_bytes: u64,
+    /// The sender's estimate of the size.
+    total_bytes: u64,
     stage: Stage,
+    began_at: Instant,
     give_up_at: Instant,
 }
 
 enum Stage {
     /// Chunks are arriving and being written.
     Fetching(Arriving),
-    /// All chunks are written, and the file is being made durable. There is no state if it did not fit into memory.
+    /// All chunks are taken, and the file is being completed. There is no state if it did not fit into memory.
     Finishing(Option<Box<StateMachine>>),
     /// The file is durable, and is read back because its state did not fit.
     Verifying(Box<ReadBack>),
@@ -117,6 +129,8 @@ struct Arriving {
     waiting: VecDeque<Vec<Bytes>>,
     /// Whether the loader must take nothing more until a value file is written.
     is_placing: bool,
+    /// Whether the chunks need not be written if they are those of a store with value files.
+    may_refer: bool,
 }
 
 impl Receiving {
@@ -160,6 +174,11 @@ impl Receiving {
 }
 
 impl Arriving {
+    /// Returns whether the chunks go only into the loader.
+    fn refers(&self) -> bool {
+        self.may_refer && self.loader.is_of_large_store()
+    }
+
     /// The chunks that wait for the disk shrink the window, once they would fill it. If memory is too tight for the
     /// snapshot's state, they do so at once, and all buffers together take one window.
     fn capacity(&self) -> usize {
@@ -182,9 +201,10 @@ impl Arriving {
 }
 
 impl Stage {
-    fn begun(ctx: &NodeContext) -> Stage {
+    fn begun(ctx: &NodeContext, may_refer: bool) -> Stage {
         let loader = Box::new(SnapshotLoader::for_member(&ctx.config));
-        Stage::Fetching(Arriving { loader, window: chunks_in_flight_max(&ctx.config), ..Arriving::default() })
+        let window = chunks_in_flight_max(&ctx.config);
+        Stage::Fetching(Arriving { loader, window, may_refer, ..Arriving::default() })
     }
 
     /// Passes the loaded state to the driver to drop, since it may be large.
@@ -233,9 +253,13 @@ impl Fetch {
         {
             arriving.loader.feed_shared(chunk.data.clone(), jobs)?;
             self.received_bytes += chunk.data.len() as u64;
+            self.total_bytes = self.total_bytes.max(chunk.total_bytes);
             arriving.unverified.push(chunk.data);
             if arriving.loader.has_verified_all() {
-                arriving.waiting.push_back(std::mem::take(&mut arriving.unverified));
+                let verified = std::mem::take(&mut arriving.unverified);
+                if !arriving.refers() {
+                    arriving.waiting.push_back(verified);
+                }
             } else if chunk.last {
                 return Err(SnapshotError::Incomplete);
             }
@@ -246,15 +270,21 @@ impl Fetch {
         Ok(taken)
     }
 
-    /// Stops building the snapshot's state if it does not fit beside the store `own`.
-    fn spill_if_tight(&mut self, headroom: &Headroom, own: &StoreView, out: &mut Outputs) {
-        if let Stage::Fetching(Arriving { loader, .. }) = &mut self.stage
-            && loader.keeps_state()
-            && headroom.excludes_two_stores(own.memory_bytes(), loader.memory_bytes())
+    /// Stops building the snapshot's state if it does not fit beside the store `own`. Returns false if the transfer
+    /// cannot continue without that state.
+    fn spill_if_tight(&mut self, headroom: &Headroom, own: &StoreView, out: &mut Outputs) -> bool {
+        if let Stage::Fetching(arriving) = &mut self.stage
+            && arriving.loader.keeps_state()
+            && headroom.excludes_two_stores(own.memory_bytes(), arriving.loader.memory_bytes())
         {
+            if arriving.refers() {
+                return false;
+            }
             out.mark(Mark::SnapshotSpilled);
-            out.effects.extend(loader.drop_state().map(|loaded| Effect::Discard(Garbage(loaded))));
+            arriving.may_refer = false;
+            out.effects.extend(arriving.loader.drop_state().map(|loaded| Effect::Discard(Garbage(loaded))));
         }
+        true
     }
 
     /// Moves values of the snapshot's state to disk, if that is due. Returns whether a paused loader may go on.
@@ -277,7 +307,7 @@ impl Fetch {
             }
             _ => *placer = Placer::default(),
         }
-        std::mem::replace(is_placing, placer.is_progressing()) && !*is_placing
+        std::mem::replace(is_placing, placer.file.is_some()) && !*is_placing
     }
 
     /// If this member is a learner and the snapshot has turned out not to fit, returns by how much it would grow.
@@ -304,6 +334,11 @@ impl Fetch {
             Stage::Finishing(_) | Stage::Loaded(_) => return None,
         };
         headroom.excludes_growth(growth_bytes).then_some(growth_bytes)
+    }
+
+    /// Starts writing the next chunks of the checkpoint that names the snapshot's value files.
+    fn write_own(&mut self, ctx: &NodeContext, log: &mut Log) {
+        self.file.push_next(CHUNKS_PER_WRITE_MAX, ctx.config.checkpoint_chunk_bytes, &mut log.jobs, &mut log.disk);
     }
 
     /// Starts writing the next buffered chunks if the file is idle.
@@ -354,11 +389,12 @@ impl Receiving {
         matches!(self.fetch, Some(Fetch { stage: Stage::Loaded(_), .. }))
     }
 
-    /// Retries the incoming file's allocation, if it found the disk full.
-    pub(crate) fn retry_file(&mut self, disk: &mut DiskQueue) {
+    /// Retries the allocations of the incoming files that have found the disk full.
+    pub(crate) fn retry_files(&mut self, log: &mut Log) {
         if let Some(file) = self.file() {
-            file.retry(disk);
+            file.retry(&mut log.disk);
         }
+        self.placer.retry(&mut log.value_files, &mut log.disk);
     }
 
     /// Returns when the next fetch request is due.
@@ -422,11 +458,23 @@ impl Snapshots {
     }
 
     fn receiving_begin(&mut self, ctx: &NodeContext, log: &mut Log, announced: Announced, out: &mut Outputs) {
+        if ctx.now < self.receiving.paused_until {
+            return;
+        }
         self.checkpoint_abandon(log, out);
         let file = CheckpointFile::new(&announced.meta, log.writer.generate_key(SEALED_MAGIC), None);
         let give_up_at = ctx.now + sender_timeout(ctx);
-        let stage = Stage::begun(ctx);
-        let fetch = Fetch { announced, file, next: 0, is_whole: false, received_bytes: 0, stage, give_up_at };
+        let fetch = Fetch {
+            announced,
+            file,
+            next: 0,
+            is_whole: false,
+            received_bytes: 0,
+            total_bytes: 0,
+            stage: Stage::begun(ctx, ctx.config.value_budget_bytes.is_some() && !self.receiving.needs_copy),
+            began_at: ctx.now,
+            give_up_at,
+        };
         self.receiving.headroom.begin_transfer();
         let Announced { from, meta, .. } = &fetch.announced;
         out.activity.events.push(Event::SnapshotFetchStarted { from: *from, index: meta.index });
@@ -473,7 +521,10 @@ impl Snapshots {
             installing.place_and_load(ctx, log, (placer, headroom), out);
         }
         let Some(fetch) = fetch else { return };
-        fetch.spill_if_tight(headroom, own, out);
+        if !fetch.spill_if_tight(headroom, own, out) {
+            self.receiving.needs_copy = true;
+            return self.receiving_abandon(log, out);
+        }
         let may_continue = fetch.place(ctx, log, placer, own, out);
         if let Some(growth_bytes) = fetch.excess_bytes(ctx, headroom, own) {
             out.mark(Mark::SnapshotTooLarge);
@@ -536,6 +587,9 @@ impl Snapshots {
         fetch.write_waiting(log);
         // Restart the sender's timeout, so that time spent waiting for the disk does not count against it.
         fetch.give_up_at = give_up_at;
+        if fetch.is_whole && matches!(&fetch.stage, Stage::Fetching(arriving) if arriving.refers()) {
+            return self.received_whole(ctx, log, out);
+        }
         if fetch.capacity() > 0 && (taken > 0 || !had_capacity) {
             self.receiving.retries = self.receiving.retries.saturating_sub(1);
             self.receiving_send_fetch(ctx, out);
@@ -559,6 +613,9 @@ impl Snapshots {
         if let Some(file) = &mut self.receiving.placer.file
             && file.disk_done(op, result, &mut log.disk)?
         {
+            if file.denied_bytes().is_some() {
+                self.on_full_disk(ctx, log, out);
+            }
             return Ok(());
         }
         if let Some(Fetch { stage: Stage::Verifying(read_back), .. }) = &mut self.receiving.fetch
@@ -582,18 +639,32 @@ impl Snapshots {
             FileProgress::Busy => {}
             FileProgress::Wrote => self.chunk_written(ctx, log, out),
             FileProgress::Complete => self.received_file_complete(ctx, log, own, out),
-            FileProgress::NoSpace if self.reserve.release(0, &mut log.disk) => out.mark(Mark::ReserveSpent),
-            FileProgress::NoSpace => {
-                log.snapshot_refused_at = Some(log.consensus.last());
-                self.receiving_abandon(log, out);
-                self.receiving_begin_announced(ctx, log, out);
-            }
+            FileProgress::NoSpace => self.on_full_disk(ctx, log, out),
         }
         Ok(())
     }
 
+    /// Borrows the reserve for a file of the snapshot. Without that, gives the snapshot up, unless it is too late.
+    fn on_full_disk(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
+        if self.reserve.request(0) {
+            return;
+        }
+        out.activity.events.extend(self.receiving.installing.as_ref().map(Installing::shortage));
+        let Some(Fetch { total_bytes, received_bytes, began_at, .. }) = self.receiving.fetch else { return };
+        out.activity
+            .events
+            .push(Event::SnapshotLacksSpace { needed_bytes: total_bytes, available_bytes: received_bytes });
+        log.snapshot_refused_at = Some(log.consensus.last());
+        self.receiving.paused_until = ctx.now + ctx.now.since(began_at) * FULL_DISK_PAUSE_FACTOR;
+        self.receiving.announced = None;
+        self.receiving_abandon(log, out);
+    }
+
     fn chunk_written(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
-        let fetch = self.receiving.fetch.as_ref().expect("a chunk of it was written");
+        let fetch = self.receiving.fetch.as_mut().expect("a chunk of it was written");
+        if matches!(fetch.stage, Stage::Finishing(_)) {
+            return fetch.write_own(ctx, log);
+        }
         let all_written = matches!(&fetch.stage, Stage::Fetching(arriving) if arriving.waiting.is_empty());
         if fetch.is_whole && all_written {
             self.received_whole(ctx, log, out);
@@ -605,10 +676,19 @@ impl Snapshots {
     /// Completes the file after all chunks are written, if they form the announced snapshot.
     fn received_whole(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let fetch = self.receiving.fetch.as_mut().expect("it was received");
-        let Stage::Fetching(Arriving { loader, .. }) = std::mem::replace(&mut fetch.stage, Stage::begun(ctx)) else {
+        let Stage::Fetching(arriving) = std::mem::replace(&mut fetch.stage, Stage::begun(ctx, false)) else {
             unreachable!("chunks were being written");
         };
-        match loader.state_at(&fetch.announced.meta) {
+        let loader = &arriving.loader;
+        let meta = &fetch.announced.meta;
+        match loader.state_at(meta) {
+            Ok(state) if arriving.refers() => {
+                let chunks = SnapshotWriter::new(state.view(), meta.clone(), ctx.config.cluster_id).referring();
+                fetch.file = CheckpointFile::new(meta, log.writer.generate_key(SEALED_MAGIC), Some(chunks));
+                fetch.stage = Stage::Finishing(Some(Box::new(state)));
+                fetch.write_own(ctx, log);
+                self.receiving.placer = Placer::default();
+            }
             Ok(state) => {
                 fetch.stage = Stage::Finishing(loader.keeps_state().then(|| Box::new(state)));
                 fetch.file.finish(&mut log.disk);
@@ -736,7 +816,9 @@ mod tests {
             next: 0,
             is_whole: false,
             received_bytes: 0,
+            total_bytes: 0,
             stage: Stage::Fetching(Arriving { window: 4, ..Arriving::default() }),
+            began_at: Instant::default(),
             give_up_at: Instant::NEVER,
         };
         let mut take = |data: Bytes, last| {

@@ -1,44 +1,47 @@
-//! The disk reserve: space that is set aside for the next checkpoint and one more WAL segment. Without it, a member
-//! with a full disk could not write a checkpoint, and so could never release the WAL that fills the disk.
+//! The disk reserve: a file that holds the space which [the account](crate::node::space) sets aside.
 //!
-//! The reserve is a file of that size, which grows with the state. When a checkpoint or the WAL runs out of space, the
-//! file is removed. If the disk has too little space, the reserve takes what there is. While that is less than the next
-//! checkpoint needs, clients' writes are rejected as on a full disk, so that the state does not outgrow it; deletions
-//! and compactions make it fit again. If other programs have used all the space, there is no reserve, and only the
-//! WAL's own space decides.
+//! It grows with the state. If the disk has too little space, it finds out by bisection how much there is, and takes
+//! that. It is *lent* by removing the file, and is allocated again once the borrowers are done.
 
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, HaltReason};
 use crate::input::{DiskError, DiskReply};
-use crate::node::context::NodeContext;
 use crate::node::log::Log;
-use crate::node::store::Store;
-use crate::snapshot::{CHECKPOINT_DIR, RESERVE_FILE, snapshot_bytes};
+use crate::node::space::{Grants, Holding};
+use crate::snapshot::{CHECKPOINT_DIR, RESERVE_FILE};
 use crate::types::DiskOp;
 
-/// The number of ticks before a failed allocation is retried, and for which the WAL may lack space before it gets the
-/// reserve.
+/// The number of ticks before a failed allocation is retried.
 const RETRY_TICKS: u64 = 10;
 
-/// A store with value files also reserves this many, so that collection can copy the survivors of a deletion.
-const VALUE_FILES: u64 = 2;
+/// The search for the free space ends within one of this many parts of it.
+const PRECISION_PARTS: u64 = 64;
 
-/// The maximum size of a checkpoint's header, which lists the members.
-const HEADER_BYTES_MAX: u64 = 16 << 10;
+/// A reserve of less than this could not even take a checkpoint's header.
+const BYTES_MIN: u64 = 16 << 10;
 
 /// The state of the reserve file.
 #[derive(Default)]
 pub(crate) struct Reserve {
     bytes: u64,
     stage: Stage,
-    /// Whether the last allocation found the disk full.
+    /// Whether the last search has ended with less than was needed.
     is_denied: bool,
-    /// The size that was just denied. The next attempt asks for slightly less.
+    /// During a search, the smallest size that the disk has refused.
     refused_bytes: Option<u64>,
-    /// The earliest tick for the next allocation.
+    /// The earliest tick for the next search.
     next_tick: u64,
-    /// The tick since which the WAL has lacked space while no checkpoint was in progress.
-    log_waits_since: Option<u64>,
+    /// Whether a borrower waits for the end of a disk operation or a search.
+    is_requested: bool,
+    loan: Option<Loan>,
+    is_oversized: bool,
+}
+
+/// It lasts until the reserve has been allocated again.
+struct Loan {
+    /// The size of the reserve, the checkpoints and the value files when the loan began.
+    capacity_bytes: u64,
+    is_recalled: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -66,72 +69,116 @@ pub(crate) enum ReserveProgress {
     Gone,
 }
 
-/// Returns an upper bound on the size of the next checkpoint. A record's stored size exceeds its size in the file.
-pub(super) fn checkpoint_bytes(store: &Store) -> u64 {
-    snapshot_bytes(store.state.as_view()) + HEADER_BYTES_MAX
-}
-
 impl Reserve {
-    /// Grows or shrinks the reserve to the size that is needed, and releases it to a WAL that has run out of space.
-    /// `is_busy` says that a checkpoint or snapshot is being written, which needs space itself or will free some.
-    pub(crate) fn maintain(&mut self, ctx: &NodeContext, log: &mut Log, store: &Store, is_busy: bool) {
-        let checkpoint_bytes = checkpoint_bytes(store);
-        self.update_lacks_reserve(log, checkpoint_bytes);
-        if is_busy || log.writer.has_space() {
-            self.log_waits_since = None;
-        } else if log.ticks - *self.log_waits_since.get_or_insert(log.ticks) >= RETRY_TICKS {
-            self.release(ctx.config.wal_segment_bytes, &mut log.disk);
-        }
-        // The WAL gets free space before the reserve does, because a deletion needs an entry.
-        let may_grow = !is_busy && !ctx.is_stopping && !log.writer.lacks_space() && log.ticks >= self.next_tick;
-        let value_files = if store.state.as_view().has_value_files() { VALUE_FILES } else { 0 };
-        let needed_bytes = checkpoint_bytes + ctx.config.wal_segment_bytes + value_files * ctx.config.value_file_bytes;
-        if !may_grow || !matches!(self.stage, Stage::Idle) {
-            return;
-        }
-        if self.bytes < needed_bytes {
-            let whole_bytes = needed_bytes + needed_bytes / 8;
-            let size_bytes = self.refused_bytes.map_or(whole_bytes, a_little_less);
-            let op = log.disk.issue(DiskAction::Allocate { file: RESERVE_FILE.into(), size_bytes });
-            self.stage = Stage::Growing(op, size_bytes);
-        } else if self.bytes / 2 > needed_bytes {
-            // The state has shrunk. A smaller reserve is allocated afterwards.
-            self.release(0, &mut log.disk);
+    pub(super) fn holding(&self) -> Holding {
+        match self {
+            Reserve { loan: Some(Loan { is_recalled: true, .. }), .. } => Holding::Recalled,
+            Reserve { loan: Some(_), .. } => Holding::Lent,
+            Reserve { is_denied: true, .. } => Holding::Denied,
+            Reserve { bytes: 0, .. } => Holding::Pending,
+            Reserve { .. } => Holding::Granted,
         }
     }
 
-    /// Records in `log` whether the reserve is too small for the next checkpoint.
-    fn update_lacks_reserve(&self, log: &mut Log, checkpoint_bytes: u64) {
-        let is_short = self.is_denied && (1..checkpoint_bytes).contains(&self.bytes);
-        // The WAL keeps the segment with the last snapshot record until an entry follows it, so one must be accepted.
-        let lacks = is_short && !log.writer.waits_for_entry();
-        if log.lacks_reserve && !lacks && !log.writer.lacks_space() {
-            log.has_refused_for_space = false;
-        }
-        log.lacks_reserve = lacks;
+    /// Returns the size of the reserve, or what is left of a loan if the checkpoints and value files take `held_bytes`.
+    pub(super) fn spare_bytes(&self, held_bytes: u64) -> u64 {
+        self.loan.as_ref().map_or(self.bytes, |loan| loan.capacity_bytes.saturating_sub(held_bytes))
     }
 
-    /// Starts removing the reserve file if it is idle and has at least `needed_bytes`. Returns whether it did, in which
-    /// case [`ReserveProgress::Gone`] follows.
-    pub(crate) fn release(&mut self, needed_bytes: u64, disk: &mut DiskQueue) -> bool {
-        if self.bytes == 0 || self.bytes < needed_bytes || !matches!(self.stage, Stage::Idle) {
+    /// Returns whether the reserve is finding out how much space there is. Borrowers should wait for that.
+    pub(super) fn is_unsettled(&self) -> bool {
+        self.refused_bytes.is_some() || matches!(self.holding(), Holding::Pending | Holding::Recalled)
+    }
+
+    /// Returns whether the state has shrunk, and the file has yet to follow.
+    pub(crate) fn is_oversized(&self) -> bool {
+        self.is_oversized
+    }
+
+    /// Asks for a loan of at least `needed_bytes`. Returns whether [`ReserveProgress::Gone`] follows.
+    pub(super) fn request(&mut self, needed_bytes: u64) -> bool {
+        let may_have = self.bytes >= needed_bytes.max(1) || self.refused_bytes.is_some();
+        self.is_requested |= may_have || matches!(self.stage, Stage::Growing(..));
+        self.is_requested || self.is_going()
+    }
+
+    /// Returns whether the file has at least `needed_bytes`, and nothing is being done to it.
+    pub(super) fn can_lend(&self, needed_bytes: u64) -> bool {
+        self.bytes >= needed_bytes && self.refused_bytes.is_none() && matches!(self.stage, Stage::Idle)
+    }
+
+    /// Ends the loan, if there is one, as soon as the reserve may grow.
+    pub(super) fn recall(&mut self) {
+        self.loan.iter_mut().for_each(|loan| loan.is_recalled = true);
+    }
+
+    /// Returns whether the borrowers have yet to learn that the file is gone.
+    pub(super) fn is_going(&self) -> bool {
+        matches!(self.stage, Stage::Going(_))
+    }
+
+    /// Lets the next search begin at once, because files have been removed.
+    pub(super) fn expect_space(&mut self) {
+        self.next_tick = 0;
+    }
+
+    /// Returns whether a borrower waits.
+    pub(super) fn is_requested(&self) -> bool {
+        self.is_requested
+    }
+
+    /// Takes the next step towards what the account `grants`. Returns whether that has begun a loan, which needs the
+    /// `held_bytes` of the checkpoints and value files.
+    pub(super) fn maintain(&mut self, grants: &Grants, held_bytes: u64, log: &mut Log) -> bool {
+        let needed_bytes = grants.reserve_bytes;
+        self.is_oversized = self.bytes / 3 * 2 > needed_bytes;
+        if !matches!(self.stage, Stage::Idle) {
             return false;
         }
+        let whole_bytes = needed_bytes + needed_bytes / 8;
+        if let Some(refused_bytes) = self.refused_bytes {
+            let gap_bytes = refused_bytes.min(whole_bytes).saturating_sub(self.bytes);
+            let is_close = gap_bytes <= self.bytes / PRECISION_PARTS || refused_bytes <= BYTES_MIN;
+            if !is_close && self.bytes < needed_bytes {
+                self.grow(self.bytes + gap_bytes / 2, &mut log.disk);
+                return false;
+            }
+            self.refused_bytes = None;
+            self.loan = None;
+            self.is_denied = self.bytes < needed_bytes;
+            self.next_tick = log.ticks + RETRY_TICKS;
+        }
+        if self.is_requested && log.writer.is_allocating() {
+            // That allocation runs on another thread, and could take the loan.
+            return false;
+        }
+        if std::mem::take(&mut self.is_requested) {
+            let capacity_bytes = self.loan.as_ref().map_or(held_bytes + self.bytes, |it| it.capacity_bytes);
+            self.remove(&mut log.disk);
+            self.loan = Some(Loan { capacity_bytes, is_recalled: false });
+            return true;
+        }
+        let may_search = self.loan.as_ref().map_or(!self.is_denied || log.ticks >= self.next_tick, |it| it.is_recalled);
+        if self.bytes >= needed_bytes {
+            self.is_denied = false;
+        } else if grants.may_reserve && may_search {
+            self.grow(whole_bytes, &mut log.disk);
+        }
+        if grants.may_reserve && self.is_oversized {
+            // A smaller reserve is allocated afterwards.
+            self.remove(&mut log.disk);
+        }
+        false
+    }
+
+    fn grow(&mut self, size_bytes: u64, disk: &mut DiskQueue) {
+        let op = disk.issue(DiskAction::Allocate { file: RESERVE_FILE.into(), size_bytes });
+        self.stage = Stage::Growing(op, size_bytes);
+    }
+
+    fn remove(&mut self, disk: &mut DiskQueue) {
         let stage = Stage::Going(disk.issue(DiskAction::Remove { file: RESERVE_FILE.into() }));
         *self = Reserve { stage, ..Reserve::default() };
-        true
-    }
-
-    /// Returns whether the reserve holds no space.
-    pub(crate) fn is_gone(&self) -> bool {
-        self.bytes == 0
-    }
-
-    /// Returns whether the reserve has yet to be allocated, after startup or after a release. A checkpoint must wait
-    /// for that: otherwise the WAL would yield its space to the checkpoint, and reject writes although the disk is not
-    /// full.
-    pub(crate) fn needs_first_allocation(&self, log: &Log) -> bool {
-        self.bytes == 0 && !self.is_denied && !log.writer.lacks_space()
     }
 
     /// Handles a completed disk operation, and issues the next one.
@@ -158,7 +205,15 @@ impl Reserve {
             });
         }
         match std::mem::take(&mut self.stage) {
-            Stage::Growing(_, size_bytes) => self.on_allocated(size_bytes, result.is_ok(), log),
+            Stage::Growing(_, size_bytes) if result.is_err() => self.refused_bytes = Some(size_bytes),
+            Stage::Growing(_, size_bytes) => {
+                self.bytes = size_bytes;
+                if self.refused_bytes.is_none() {
+                    self.loan = None;
+                    self.is_denied = false;
+                }
+                self.stage = Stage::Syncing(log.disk.issue(DiskAction::Sync { file: RESERVE_FILE.into() }));
+            }
             Stage::Syncing(_) => {
                 self.stage = Stage::SyncingDir(log.disk.issue(DiskAction::SyncDir { dir: CHECKPOINT_DIR.into() }));
             }
@@ -167,20 +222,4 @@ impl Reserve {
         }
         Ok(ReserveProgress::Kept)
     }
-
-    fn on_allocated(&mut self, size_bytes: u64, is_done: bool, log: &mut Log) {
-        self.is_denied = !is_done;
-        if is_done {
-            (self.bytes, self.refused_bytes) = (size_bytes, None);
-            self.stage = Stage::Syncing(log.disk.issue(DiskAction::Sync { file: RESERVE_FILE.into() }));
-        } else if a_little_less(size_bytes) > self.bytes.max(HEADER_BYTES_MAX) {
-            self.refused_bytes = Some(size_bytes);
-        } else {
-            (self.refused_bytes, self.next_tick) = (None, log.ticks + RETRY_TICKS);
-        }
-    }
-}
-
-fn a_little_less(bytes: u64) -> u64 {
-    bytes / 8 * 7
 }

@@ -56,6 +56,8 @@ struct Attempt {
     read_bytes: u64,
     /// The value files of the window's view.
     value_files: Vec<u64>,
+    /// The stored size of that view.
+    total_bytes: u64,
 }
 
 impl Attempt {
@@ -64,7 +66,9 @@ impl Attempt {
         for number in numbers {
             let (data, last) = self.window.chunk(number);
             let SnapshotMeta { index, term, .. } = self.meta;
-            let chunk = pb::SnapshotChunk { index: index.0, term: term.0, chunk: number, last, data, gone: false };
+            let total_bytes = if number == 0 { self.total_bytes } else { 0 };
+            let chunk =
+                pb::SnapshotChunk { index: index.0, term: term.0, chunk: number, last, data, gone: false, total_bytes };
             ctx.send_peer(to, Body::SnapshotChunk(chunk), out);
         }
         let wanted = self.window.wanted(chunks_in_flight_max(&ctx.config));
@@ -144,7 +148,9 @@ impl Snapshots {
         let pinned = Pinned::new(store.state.as_view(), self.memory());
         self.sending.newest = pinned;
         let value_files = store.state.as_view().store.mvcc.history.files.numbers().collect();
-        let attempt = Attempt { meta: meta.clone(), window, until, compacted, pinned, read_bytes: 0, value_files };
+        let total_bytes = store.state.as_view().stored_bytes();
+        let attempt =
+            Attempt { meta: meta.clone(), window, until, compacted, pinned, read_bytes: 0, value_files, total_bytes };
         self.sending.to.insert(to, attempt);
         true
     }

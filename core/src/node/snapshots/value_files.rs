@@ -1,7 +1,7 @@
 //! Decides when a value file may be removed: once neither the store, a checkpoint nor a transfer refers to it.
 //!
-//! A file that only the newest checkpoint names takes its space until the next one. So does a checkpoint that has all
-//! values, as after a snapshot, once those are in value files. A checkpoint is therefore also due if it frees enough.
+//! A file that only the newest checkpoint names takes its space until the next one. So do the values in a checkpoint
+//! that have since been compacted, or moved to value files. A checkpoint is therefore also due if it frees enough.
 //! Damage makes one due as well, so that a restart replays no entry that needs a damaged value.
 //!
 //! A copy of a running member, as `kubeadm upgrade` makes it, takes the checkpoint before the value files. A sole
@@ -10,18 +10,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::effect::Outputs;
 use crate::encryption::KeyId;
-use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::snapshots::Snapshots;
-use crate::node::snapshots::reserve::checkpoint_bytes;
+use crate::node::snapshots::checkpoint::checkpoint_bytes;
 use crate::node::store::Store;
 use crate::time::Instant;
 
-/// A checkpoint is due if it frees this many times its own size.
-const FREED_FACTOR: u64 = 2;
+/// On a tight disk, a checkpoint is due once it would be smaller than the newest by one of this many parts.
+const SHRUNK_PARTS: u64 = 32;
 
 /// The number of ticks after which a value file that found the disk full is tried again.
 const RETRY_TICKS: u64 = 10;
@@ -39,7 +37,7 @@ impl Grace {
     /// Returns those of the `unneeded` files that stay. Together they are no larger than the quota, as etcd's database.
     fn keep(&mut self, ctx: &NodeContext, log: &Log, store: &Store, unneeded: &BTreeSet<u64>) -> BTreeSet<u64> {
         self.since.retain(|number, _| unneeded.contains(number));
-        if self.is_waived || store.state.as_view().members().count() > 1 || is_cramped(log, store) {
+        if self.is_waived || store.state.as_view().members().count() > 1 || log.grants.is_tight {
             return BTreeSet::new();
         }
         let grace = Duration::from_millis(ctx.config.value_file_grace_ms);
@@ -57,21 +55,14 @@ impl Grace {
     }
 }
 
-/// Returns whether the member waits for disk space.
-pub(crate) fn is_cramped(log: &Log, store: &Store) -> bool {
-    log.lacks_reserve || log.writer.lacks_space() || store.values.new_files().any(|it| it.denied_bytes().is_some())
-}
-
 impl Snapshots {
-    /// Removes the value files that are no longer needed, and finds disk space for new ones. Called on every tick.
-    pub(crate) fn tick_value_files(&mut self, ctx: &NodeContext, log: &mut Log, store: &mut Store, out: &mut Outputs) {
-        self.checkpoints.frees_files = false;
-        if log.value_files.files.is_empty() {
-            return;
-        }
+    /// Removes the value files that are no longer needed, and retries those that have found no space. Called on every
+    /// tick.
+    pub(crate) fn tick_value_files(&mut self, ctx: &NodeContext, log: &mut Log, store: &mut Store) {
         let files = &store.state.as_view().store.mvcc.history.files;
+        let count = log.value_files.files.len();
         // During a rebuild, the old files may hold the only copy.
-        if !log.consensus.is_repairing() && self.damaged_files.is_empty() {
+        if count > 0 && !log.consensus.is_repairing() && self.damaged_files.is_empty() {
             let written = store.values.new_files().chain(&self.receiving.placer.file).map(|file| file.number);
             let in_use: BTreeSet<u64> = written
                 .chain(store.values.log.files())
@@ -85,16 +76,13 @@ impl Snapshots {
             log.value_files.remove_unneeded(|it| !unneeded.contains(&it) || kept.contains(&it), &mut log.disk);
         }
         self.checkpoints.frees_files = !self.checkpoints.is_busy() && self.is_checkpoint_worthwhile(ctx, log, store);
-        if !log.ticks.is_multiple_of(RETRY_TICKS) || self.checkpoints.is_busy() {
-            return;
+        let has_removed = log.value_files.files.len() < count;
+        if has_removed {
+            self.reserve.expect_space();
         }
-        // Collection needs space before it frees any. It gets the part of the reserve that the checkpoint can spare.
-        let needed_bytes = store.values.collection.denied_bytes().map(|bytes| bytes + checkpoint_bytes(store));
-        if needed_bytes.is_some_and(|bytes| self.reserve.release(bytes, &mut log.disk)) {
-            out.mark(Mark::ReserveSpent);
-        } else if !log.lacks_reserve && !log.writer.lacks_space() {
-            store.values.retry(&mut log.disk);
-            self.receiving.placer.file.iter_mut().for_each(|file| file.retry(&mut log.disk));
+        if has_removed || log.ticks.is_multiple_of(RETRY_TICKS) {
+            store.values.retry(log);
+            self.receiving.placer.retry(&mut log.value_files, &mut log.disk);
         }
     }
 
@@ -105,7 +93,11 @@ impl Snapshots {
         let unused = || unused.clone().filter_map(|number| log.value_files.files.get(number));
         let unused_bytes: u64 = unused().map(|listed| listed.size_bytes).sum();
         let next_bytes = checkpoint_bytes(store);
-        let freed_bytes = unused_bytes + newest.size_bytes.saturating_sub(next_bytes);
+        // During a sweep, the checkpoint is still shrinking.
+        let is_sweeping = store.state.as_view().is_sweeping();
+        let shrunk_bytes = if is_sweeping { 0 } else { newest.size_bytes.saturating_sub(next_bytes) };
+        // It frees its own size, or twice that beside value files, of which a steady load keeps collecting some.
+        let worthwhile_bytes = next_bytes + next_bytes.min(files.totals.value_bytes);
         let key = log.writer.active_key();
         let ends_key_change =
             unused().any(|listed| listed.key != Some(key)) && files.iter().all(|used| used.file.master_key() == key);
@@ -113,8 +105,8 @@ impl Snapshots {
         let is_replaced = |number: &u64| newest.value_files.contains(number) && files.get(*number).is_none();
         let avoids_damage =
             self.checkpoints.newest_index() < collection.damage_found_at || collection.damaged.iter().any(is_replaced);
-        freed_bytes >= (FREED_FACTOR * next_bytes).max(ctx.config.value_file_bytes)
-            || is_cramped(log, store) && unused_bytes > 0
+        unused_bytes + shrunk_bytes >= worthwhile_bytes.max(ctx.config.value_file_bytes)
+            || log.grants.is_tight && (unused_bytes > 0 || shrunk_bytes > next_bytes / SHRUNK_PARTS)
             || ends_key_change
             || avoids_damage
     }

@@ -23,6 +23,8 @@ pub(super) struct NextSegment {
     state: NextState,
     /// Whether the last completed allocation found the disk full. It stays set during a retry.
     lacks_space: bool,
+    /// Whether a record waits for that allocation.
+    is_awaited: bool,
 }
 
 #[derive(Debug, Default)]
@@ -71,13 +73,24 @@ impl NextSegment {
     pub(super) fn on_allocated(&mut self) {
         self.state = NextState::Ready;
         self.lacks_space = false;
+        self.is_awaited = false;
     }
 }
 
 impl Writer {
+    /// Returns whether a record cannot be written, because the disk has had no space for the next segment.
+    pub(crate) fn waits_for_segment(&self) -> bool {
+        self.next.is_awaited
+    }
+
+    /// Returns whether the disk has yet to answer the allocation of the next segment.
+    pub(crate) fn is_allocating(&self) -> bool {
+        matches!(self.next.state, NextState::Allocating)
+    }
+
     /// Preallocates the next segment as soon as the current one is in use.
     pub(super) fn allocate_ahead(&mut self, disk: &mut DiskQueue) {
-        if matches!(self.next.state, NextState::Absent) && !self.stopping {
+        if matches!(self.next.state, NextState::Absent) && !self.stopping && !self.defers {
             self.next.size_bytes = self.segment_bytes();
             if self.yields {
                 self.next.deny();
@@ -102,6 +115,10 @@ impl Writer {
             NextState::Absent => self.next.size_bytes = self.segment_bytes().max(needed_bytes),
             NextState::Ready if needed_bytes > self.next.size_bytes => self.next.size_bytes = needed_bytes,
             NextState::Ready => return self.write_header(disk),
+            NextState::Denied => {
+                self.next.is_awaited = true;
+                return;
+            }
             _ => return,
         }
         self.allocate_next(disk);

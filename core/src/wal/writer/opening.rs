@@ -140,6 +140,7 @@ impl Writer {
             current: Current { size_bytes: start.tail.size_bytes, offset: start.tail.offset, crc: start.tail.crc },
             next: NextSegment::default(),
             yields: false,
+            defers: false,
             watermarks: Watermarks::after(start.watermark, start.released),
             torn: start.tail.torn,
             unproven: start.tail.unproven,

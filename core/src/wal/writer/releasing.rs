@@ -30,6 +30,16 @@ impl Writer {
         }
     }
 
+    /// Returns whether a segment precedes the current one.
+    pub(crate) fn has_older_segment(&self) -> bool {
+        self.segments.iter().nth(1).is_some()
+    }
+
+    /// Returns whether the oldest segment has no entry from `index` on, and is not the current one.
+    pub(crate) fn has_segment_before(&self, index: LogIndex) -> bool {
+        self.segments.iter().nth(1).is_some_and(|second| second.index <= index)
+    }
+
     /// Returns whether a segment may be waiting for release until an entry follows the newest snapshot record.
     pub fn waits_for_entry(&self) -> bool {
         self.trailing_snapshot.is_some() && self.is_before_snapshot()

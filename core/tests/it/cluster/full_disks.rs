@@ -4,7 +4,7 @@ use detcd_core::Mark;
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 
-use crate::cluster::{delete, put};
+use crate::cluster::{delete, fill_wal, put};
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 
 /// A single member that has written for a while, in segments of 64 KiB, when others take the rest of its disk.
@@ -132,8 +132,7 @@ fn deletions_commit_when_a_quorum_of_disks_is_full() {
         cluster.run_ms(2_000);
         full.iter().for_each(|further| cluster.full[(first + further) % 3] = true);
         let value = "v".repeat(value_bytes);
-        let refusal = (0..1_000).find_map(|n| cluster.ask(first, put(&format!("k{n}"), &value)).err());
-        assert_eq!(refusal, Some(Status::DiskFull), "values of {value_bytes} bytes");
+        fill_wal(&mut cluster, first, value_bytes);
         assert_eq!(cluster.marked(first, Mark::LeaderBlockedByFullDisks), value_bytes > 1_000);
         for n in 0..3 {
             cluster.run_ms(3_000);

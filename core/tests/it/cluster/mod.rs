@@ -219,7 +219,7 @@ fn a_member_reports_each_new_segment_and_regained_disk_space() {
     cluster.ask(leader, put("k", "v")).unwrap();
     assert!(!cluster.marked(leader, Mark::SegmentRotated));
     cluster.full[leader] = true;
-    fill(&mut cluster, leader);
+    fill_wal(&mut cluster, leader, 1_000);
     assert_eq!(cluster.marks(leader, Mark::SegmentRotated), 1, "the room for one had been taken before");
     cluster.run_ms(1000);
     assert!(!cluster.marked(leader, Mark::RoomCameBack));
@@ -232,6 +232,9 @@ fn a_member_reports_each_new_segment_and_regained_disk_space() {
     // A disk that is full for a while, and nobody notices.
     let mut cluster = Cluster::new(1, |_| {});
     let leader = cluster.leader();
+    for _ in 0..50 {
+        cluster.ask(leader, put("k", &"v".repeat(1000))).unwrap();
+    }
     cluster.full[leader] = true;
     while !cluster.marked(leader, Mark::SegmentRotated) {
         cluster.ask(leader, put("k", &"v".repeat(1000))).unwrap();
@@ -659,10 +662,21 @@ fn a_keepalive_names_no_revision_after_the_question() {
     }
 }
 
-/// Puts keys until the leader, whose disk is full, runs out of preallocated WAL space. Returns the number of puts.
+/// Puts keys until the leader, whose disk is full, refuses one. Returns the number of puts.
 fn fill(cluster: &mut Cluster, leader: usize) -> usize {
+    fill_with(cluster, leader, |n| put(&format!("k{n}"), &"v".repeat(1000)))
+}
+
+/// Like [`fill`], with writes that take space only in the WAL.
+fn fill_wal(cluster: &mut Cluster, leader: usize, value_bytes: usize) {
+    let put = pb::PutRequest { key: "k".into(), value: vec![0; value_bytes].into(), ..Default::default() };
+    let failure = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }];
+    fill_with(cluster, leader, |_| Request::Txn(pb::TxnRequest { failure: failure.clone(), ..Default::default() }));
+}
+
+fn fill_with(cluster: &mut Cluster, leader: usize, request: impl Fn(usize) -> Request) -> usize {
     for n in 0..400 {
-        match cluster.ask(leader, put(&format!("k{n}"), &"v".repeat(1000))) {
+        match cluster.ask(leader, request(n)) {
             Ok(_) => {}
             Err(Status::DiskFull) => return n,
             Err(status) => panic!("{status:?}"),
@@ -695,7 +709,7 @@ fn members_with_full_disks_reject_puts_but_serve_reads_and_deletions() {
         let leader = cluster.leader();
         cluster.full = vec![true; size];
         let count = fill(&mut cluster, leader);
-        assert!(count > 60, "{count}");
+        assert!(count > 30, "half a segment should fit, not {count} values");
         cluster.run_ms(5000);
         for n in 0..20 {
             let deleted = ask_leader(&mut cluster, &delete(&format!("k{n}")));

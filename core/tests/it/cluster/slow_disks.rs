@@ -7,7 +7,7 @@ use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{CallId, Term};
 
-use crate::cluster::{ask_leader, delete, fill, get, put};
+use crate::cluster::{ask_leader, delete, fill_wal, get, put};
 use detcd_core::testing::cluster::Cluster;
 
 /// How long each sync takes.
@@ -105,7 +105,7 @@ fn members_on_slow_and_full_disks_keep_a_leader_and_accept_deletions() {
     let mut cluster = Cluster::new(3, |_| {});
     let leader = cluster.leader();
     cluster.full.fill(true);
-    fill(&mut cluster, leader);
+    fill_wal(&mut cluster, leader, 1_000);
     // Deletions use up the space that a follower may have left for small puts.
     for _ in 0..8 {
         assert!(ask_leader(&mut cluster, &delete(&"x".repeat(500))).is_ok());

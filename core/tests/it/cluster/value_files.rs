@@ -180,6 +180,24 @@ fn a_sole_voter_with_a_learner_refuses_a_compare_of_a_damaged_value() {
 }
 
 #[test]
+fn a_value_is_no_longer_damaged_once_it_can_be_read_again() {
+    let (mut cluster, leader) = started(1, |config| config.value_scrub_bytes_per_s = 1);
+    write(&mut cluster, leader, 0..10);
+    let all = files(&cluster, leader);
+    let intact = cluster.disks[leader].clone();
+    damage_files(&mut cluster, leader, &all);
+    assert_eq!(cluster.ask(leader, compare_value()).err(), Some(Status::ValueUnreadable));
+    cluster.run_ms(1_000);
+    assert!(cluster.node(leader).damaged_values() > 0);
+    for name in all {
+        cluster.disks[leader].entry(name.clone()).and_modify(|file| file.clone_from(&intact[&name]));
+    }
+    cluster.run_ms(6_000);
+    assert_eq!(cluster.node(leader).damaged_values(), 0);
+    assert!(has_succeeded(Some(cluster.ask(leader, compare_value()))));
+}
+
+#[test]
 fn a_sole_member_reads_the_values_for_few_writes_at_once() {
     let (mut cluster, leader) = started(1, |_| {});
     write(&mut cluster, leader, 0..10);

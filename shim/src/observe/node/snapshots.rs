@@ -63,6 +63,14 @@ impl SnapshotObserver {
                     log_failure("failed to save incoming database snapshot", step, from, index);
                 }
             }
+            Event::SnapshotLacksSpace { needed_bytes, available_bytes } => limited!(
+                1,
+                warn,
+                "needed-bytes" = needed_bytes,
+                "available-bytes" = available_bytes,
+                "next-step" = "free space on this member's disk or enlarge it; or delete keys and compact",
+                "no space for the snapshot beside the present store; waiting"
+            ),
             Event::StoreUnloaded { bytes } => tracing::info!(
                 "store-bytes" = bytes,
                 reason = "two stores do not fit into the memory limit",

@@ -2,7 +2,7 @@
 //!
 //! One is due when the cluster version has risen, or when the log since the last one is long enough and has grown by
 //! the configured share of the state, which is staggered by member ID. A full disk justifies earlier ones, and a change
-//! of the encryption key or an erasure one. So do the space that it frees and damage, in a store with value files.
+//! of the encryption key or an erasure one. So do the space that it frees, and damage in a value file.
 
 use detcd_core::encryption::{EncryptionState, EncryptionStatus, Keyring};
 use detcd_core::snapshot::{CheckpointLoader, SnapshotLoader, parse_checkpoint_name};

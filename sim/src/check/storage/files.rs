@@ -4,14 +4,15 @@
 //! * WAL writes keep to the configured size and number in flight, and segment numbers only increase.
 //! * A snapshot record is written, and a snapshot installed, only when its checkpoint is durable.
 //! * One checkpoint is written at a time. Older checkpoints, the segments before them and temporary files are removed.
-//! * The reserve covers the state and one segment. It is given up only on a full disk, or if it is twice too large.
+//! * The reserve covers the state, its growth since the checkpoint and one segment. It is given up only on a full disk,
+//!   or if it is too large by half.
 
 use std::collections::VecDeque;
 
 use detcd_core::effect::FileName;
 use detcd_core::snapshot::parse_checkpoint_name;
 use detcd_core::types::{LogIndex, Term};
-use detcd_core::{DiskAction, NodeConfig, StoreView};
+use detcd_core::{DiskAction, NodeConfig, Phase, StoreView};
 
 use super::state_bytes;
 use crate::check::{Finding, Source};
@@ -46,6 +47,11 @@ fn is_partial_checkpoint(file: &str) -> bool {
     file.ends_with(".ckpt.tmp")
 }
 
+/// A server keeps a removed value file under such a name while a client reads from it.
+fn is_parked(file: &str) -> bool {
+    file.ends_with(".val.tmp")
+}
+
 /// Returns the index in the name of a segment, before which all entries are in earlier segments.
 fn first_index(segment: &str) -> Option<LogIndex> {
     u64::from_str_radix(segment.strip_suffix(".wal")?.rsplit_once('-')?.1, 16).ok().map(LogIndex)
@@ -62,12 +68,19 @@ fn needed_bytes_min(config: &NodeConfig, view: &StoreView) -> u64 {
     state_bytes(view) + config.wal_segment_bytes + value_files * config.value_file_bytes
 }
 
-/// Returns whether a reserve is more than twice as large as a checkpoint after `step` and a segment can be.
-fn is_oversized(reserve_bytes: u64, config: &NodeConfig, &StepEnd { view, status, .. }: &StepEnd<'_>) -> bool {
+/// Returns whether a reserve is more than twice as large as what the next checkpoints and a segment can need.
+fn is_oversized(reserve_bytes: u64, config: &NodeConfig, &StepEnd { view, status, disk, .. }: &StepEnd<'_>) -> bool {
     let terms = status.term.0.min(TERM_STARTS_MAX);
     let table_bytes = view.values_on_disk().files * VALUE_FILE_ENTRY_BYTES + terms * TERM_START_BYTES;
-    let bytes = needed_bytes_min(config, view) + HEADER_BYTES + table_bytes + view.auth().stored_bytes();
-    reserve_bytes / 2 > bytes && reserve_bytes / 2 > bytes + view.leases_after(None).count() as u64 * LEASE_BYTES
+    let other_bytes = HEADER_BYTES + table_bytes + view.auth().stored_bytes();
+    let exceeds = |other_bytes: u64| {
+        // During a repair, the files may be damaged ones.
+        let sizes = disk.files().filter(|file| is_checkpoint(file)).filter_map(|file| disk.size_of(file));
+        let saved_bytes = sizes.min().filter(|_| status.phase == Phase::Serving).unwrap_or(0);
+        let growth_bytes = (state_bytes(view) + other_bytes).saturating_sub(saved_bytes);
+        reserve_bytes / 2 > needed_bytes_min(config, view) + other_bytes + growth_bytes
+    };
+    exceeds(other_bytes) && exceeds(other_bytes + view.leases_after(None).count() as u64 * LEASE_BYTES)
 }
 
 /// Checks the rules that also apply during recovery. `disk` does not have the action's effect yet.
@@ -188,7 +201,7 @@ impl Files {
             }
         }
         match self.reserve_removed.take() {
-            Some(bytes) if !is_full && bytes / 2 <= needed_bytes_min(config, view) => {
+            Some(bytes) if !is_full && bytes / 3 * 2 <= needed_bytes_min(config, view) => {
                 Err(finding!("gives up its reserve of {bytes} bytes")
                     .although(Source::Disk, "its disk has space")
                     .about_file("reserve.tmp"))
@@ -227,7 +240,7 @@ impl Files {
                 checkpoint.replace(file)
             } else if is_partial_checkpoint(file) {
                 Some(file)
-            } else if file.ends_with(".tmp") && file != RESERVE_FILE {
+            } else if file.ends_with(".tmp") && file != RESERVE_FILE && !is_parked(file) {
                 next_segment.replace(file)
             } else {
                 None

@@ -193,10 +193,9 @@ impl Running {
                 self.checkpoints.installed(step.view);
             }
             Note::Mark(text) if text == Mark::CheckpointBegun.text() => {
-                let has_removed = self.value_files.removed_at_tick.is_some_and(|tick| self.ticks <= tick + 2);
                 let is_excused = self.value_files.begins_after_damage(step)
                     || self.full_until.is_some()
-                    || value_files::frees_enough(&self.config, step, has_removed);
+                    || value_files::frees_enough(&self.config, step);
                 self.checkpoints.begun(&self.config, step.view, is_excused)?;
             }
             Note::Mark(text) if text == Mark::CheckpointDurable.text() => self.checkpoints.durable(step.disk)?,
@@ -271,7 +270,7 @@ impl Storage {
             let read = if running.value_files.holds_log(file) { FaultyRead::Log } else { FaultyRead::Value };
             running.faulty_reads.insert(op, read);
         }
-        running.value_files.issued(action, running.ticks);
+        running.value_files.issued(action);
         running.files.issued(&running.config, op, action, disk)
     }
 

@@ -33,6 +33,8 @@ pub(super) struct ValueFiles {
     /// The files that the newest checkpoint names, once this incarnation has written one, and those of the next.
     named: Option<SortedSet<u64>>,
     being_named: SortedSet<u64>,
+    /// Whether the checkpoint of the snapshot that is being installed names value files.
+    does_snapshot_refer: bool,
     /// The recipients of snapshots.
     sending: SortedSet<NodeId>,
     /// The index that each recipient in this term has acknowledged. Files may hold the log up to `spilled_until`.
@@ -40,8 +42,6 @@ pub(super) struct ValueFiles {
     spilled_until: LogIndex,
     /// The files that the current step removes.
     removed: Vec<u64>,
-    /// The tick of the last removal.
-    pub(super) removed_at_tick: Option<u64>,
     /// An obsolete file, and the tick at which it was first seen.
     obsolete: Option<(u64, u64)>,
     /// The files in which the member has found damage, and whether it has found one since it began a checkpoint.
@@ -62,14 +62,13 @@ fn unused(step: &StepEnd<'_>) -> impl Iterator<Item = (u64, u64)> {
 }
 
 /// Returns whether a checkpoint may be written for the files that it makes obsolete: they take more space than it
-/// does, or have a former key. `has_removed` says that the member has just removed a file, perhaps its last.
-pub(super) fn frees_enough(config: &NodeConfig, step: &StepEnd<'_>, has_removed: bool) -> bool {
+/// does, or have a former key.
+pub(super) fn frees_enough(config: &NodeConfig, step: &StepEnd<'_>) -> bool {
     let unused_bytes: u64 = unused(step).map(|(_, bytes)| bytes).sum();
     let checkpoints = step.disk.files().filter(|file| is_checkpoint(file)).filter_map(|file| step.disk.size_of(file));
     let freed_bytes = unused_bytes + checkpoints.sum::<u64>().saturating_sub(state_bytes(step.view));
     let is_rewriting = matches!(step.status.encryption.state, EncryptionState::Rewriting | EncryptionState::Blocked);
-    let has_files = unused_bytes > 0 || step.view.has_value_files() || has_removed;
-    has_files && freed_bytes >= state_bytes(step.view).max(config.value_file_bytes) || is_rewriting && unused_bytes > 0
+    freed_bytes >= state_bytes(step.view).max(config.value_file_bytes) || is_rewriting && unused_bytes > 0
 }
 
 impl ValueFiles {
@@ -85,12 +84,11 @@ impl ValueFiles {
         parse_value_file_name(file).is_some_and(|number| !self.ever_used.contains(&number))
     }
 
-    pub(super) fn issued(&mut self, action: &DiskAction, tick: u64) {
+    pub(super) fn issued(&mut self, action: &DiskAction) {
         if let DiskAction::Remove { file } = action
             && let Some(number) = parse_value_file_name(file)
         {
             self.removed.push(number);
-            self.removed_at_tick = Some(tick);
         }
     }
 
@@ -121,7 +119,11 @@ impl ValueFiles {
         }
         for note in step.notes {
             match note {
+                Note::Installed { .. } if std::mem::take(&mut self.does_snapshot_refer) => {
+                    self.named = Some(numbers(step));
+                }
                 Note::Installed { .. } => self.named = Some(SortedSet::new()),
+                Note::Mark(text) if *text == Mark::SnapshotIntoValueFiles.text() => self.does_snapshot_refer = true,
                 Note::Role { .. } => self.recipients.retain(|to, _| self.sending.contains(to)),
                 Note::Mark(text) if *text == Mark::LogSpilled.text() => self.spilled_until = step.status.applied,
                 Note::Mark(text) if *text == Mark::CheckpointBegun.text() => self.being_named = numbers(step),

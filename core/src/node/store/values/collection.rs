@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::disk_queue::DiskQueue;
 use crate::effect::Outputs;
 use crate::encryption::KeyId;
 use crate::input::{DiskError, DiskReply};
@@ -27,6 +26,9 @@ use crate::values::new_file::NewFile;
 
 /// The emptiest files are collected while more than one of this many parts of all files is garbage.
 const GARBAGE_PARTS: u64 = 5;
+
+/// Once the disk has been tight, a file is collected if more than one of this many parts of it is garbage.
+const TIGHT_GARBAGE_PARTS: u64 = 16;
 
 /// A file is small if less than one of this many parts of the usual size is in use.
 const SMALL_PARTS: u64 = 4;
@@ -50,6 +52,8 @@ pub(crate) struct Collection {
     pub(super) file: Option<NewFile>,
     /// Whether it is time to look for work. That visits all files, so it is not done in every step.
     pub(super) is_due: bool,
+    /// Whether the disk has been tight since collection last ran out of work.
+    is_thorough: bool,
     /// The files to verify at once.
     pub(crate) suspects: BTreeSet<u64>,
     /// The files that have had damaged values. Collecting them gets their remaining values away from a bad place.
@@ -98,16 +102,6 @@ impl Collection {
     /// Returns the master key of the survivors, while they are being read.
     pub(crate) fn key(&self) -> Option<Option<KeyId>> {
         if matches!(self.stage, Stage::Idle) { None } else { self.pass_key }
-    }
-
-    /// Retries the allocation that found the disk full, if there was one.
-    pub(crate) fn retry(&mut self, disk: &mut DiskQueue) {
-        self.file.iter_mut().for_each(|file| file.retry(disk));
-    }
-
-    /// Returns the size of the file that takes the survivors, if the disk has had no space for it.
-    pub(crate) fn denied_bytes(&self) -> Option<u64> {
-        self.file.as_ref()?.denied_bytes()
     }
 }
 
@@ -186,14 +180,16 @@ impl Store {
         self.values.collection.damaged.retain(|number| log.value_files.files.contains_key(number));
         // A scrub that is a whole interval late goes first, so that steady collection does not stop it.
         let is_scrub_late = ctx.now >= self.values.collection.scrub_at + scrub_time(ctx, ctx.config.value_file_bytes);
-        let victims =
-            if is_scrub_late || self.values.collection.file.is_some() { Vec::new() } else { self.victims(ctx, log) };
+        let may_collect = !is_scrub_late && self.values.collection.file.is_none();
+        self.values.collection.is_thorough |= log.grants.is_tight;
+        let victims = if may_collect { self.victims(ctx, log) } else { Vec::new() };
         if !victims.is_empty() {
             let mut builder = Builder::new(log.with_io(ctx, |io| (io.generate_key)()));
             builder.reserve(victims.iter().map(|used| used.live_bytes).sum());
             return pass(victims.iter().rev().map(|used| used.file.number).collect(), Some(builder));
         }
-        let Collection { scrubbed, scrub_at, .. } = &mut self.values.collection;
+        let Collection { scrubbed, scrub_at, is_thorough, .. } = &mut self.values.collection;
+        *is_thorough &= !may_collect || self.state.as_view().is_sweeping();
         if ctx.now < *scrub_at {
             return None;
         }
@@ -222,9 +218,10 @@ impl Store {
                 || self.values.collection.damaged.contains(&used.file.number)
                 || used.file.number <= self.values.collection.erased_until && used.garbage_bytes() > 0
         };
+        let usual_parts = if is_wasteful { GARBAGE_PARTS } else { 2 };
+        let parts = if self.values.collection.is_thorough { TIGHT_GARBAGE_PARTS } else { usual_parts };
         // During a sweep, a file may be on its way to having no survivors at all.
         let is_worthwhile = |used: &FileUse| {
-            let parts = if is_wasteful { GARBAGE_PARTS } else { 2 };
             !view.is_sweeping() && (used.garbage_bytes() > used.file.size_bytes / parts || merges && is_small(used))
         };
         let mut candidates: Vec<&FileUse> = files.iter().filter(|used| must_go(used) || is_worthwhile(used)).collect();

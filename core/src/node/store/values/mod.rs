@@ -24,8 +24,11 @@ use crate::values::new_file::NewFile;
 use crate::values::placer::Placer;
 
 /// Apply waits once the values in memory have grown by one of this many parts of the budget, and by two files, while
-/// files were being written.
+/// files were being written. A store that is beyond its budget gets only the two files.
 const BACKLOG_PARTS: u64 = 4;
+
+/// A file with a damaged value is read again after this many ticks, because the error may have passed.
+const REREAD_TICKS: u64 = 50;
 
 /// All that is in progress. A snapshot ends it.
 #[derive(Default)]
@@ -53,8 +56,32 @@ impl Values {
     }
 
     /// Retries the allocations that have found the disk full.
-    pub(crate) fn retry(&mut self, disk: &mut DiskQueue) {
-        self.new_files_mut().for_each(|file| file.retry(disk));
+    pub(crate) fn retry(&mut self, log: &mut Log) {
+        let of_log = self.log.file.iter_mut().filter(|_| !log.grants.is_tight);
+        for file in self.collection.file.iter_mut().chain(&mut self.placer.file).chain(of_log) {
+            file.retry(&mut log.value_files, &mut log.disk);
+        }
+    }
+
+    /// Returns the size of the smallest file for the store's values that waits for disk space.
+    pub(crate) fn denied_bytes(&self) -> Option<u64> {
+        self.collection.file.iter().chain(&self.placer.file).filter_map(NewFile::denied_bytes).min()
+    }
+
+    /// Returns whether a file for the values in memory has begun.
+    pub(crate) fn is_placing(&self) -> bool {
+        self.placer.file.is_some()
+    }
+
+    /// Returns whether the store's values stay in memory for lack of disk space.
+    pub(crate) fn is_placement_denied(&self) -> bool {
+        self.placer.is_denied()
+    }
+
+    /// Returns whether a file for the store's values is on its way to the disk.
+    pub(crate) fn is_writing(&self) -> bool {
+        let is_collecting = self.collection.file.as_ref().is_some_and(|file| file.denied_bytes().is_none());
+        is_collecting || self.collection.key().is_some() || self.placer.is_progressing()
     }
 
     /// Records a completion, which may be that of another job.
@@ -111,17 +138,18 @@ impl Store {
         }
         let store = &self.state.as_view().store;
         let Values { placer, unplaced_bytes_min, is_behind, .. } = &mut self.values;
-        // On a full disk, the space is for the WAL and the checkpoint.
-        if values::is_allowed(store) && !ctx.is_stopping && !log.lacks_reserve && !log.writer.lacks_space() {
+        if values::is_allowed(store) && !ctx.is_stopping {
             log.with_io(ctx, |io| placer.begin_if_due(io, store, 0));
         }
         let unplaced_bytes = store.mvcc.history.unplaced_bytes();
         let least_bytes = unplaced_bytes_min.map_or(unplaced_bytes, |least| least.min(unplaced_bytes));
-        *unplaced_bytes_min = placer.is_progressing().then_some(least_bytes);
-        let backlog_bytes_max =
-            ctx.config.value_budget_bytes.unwrap_or(0) / BACKLOG_PARTS + 2 * ctx.config.value_file_bytes;
+        // The values that pile up behind a denied file would make the next checkpoint too large for the disk.
+        let is_progressing = placer.is_progressing() || placer.is_denied() && log.awaits_checkpoint;
+        *unplaced_bytes_min = is_progressing.then_some(least_bytes);
+        let budget_bytes = ctx.config.value_budget_bytes.filter(|bytes| store.size().memory_bytes() <= *bytes);
+        let backlog_bytes_max = budget_bytes.unwrap_or(0) / BACKLOG_PARTS + 2 * ctx.config.value_file_bytes;
         let was_behind = *is_behind;
-        *is_behind = placer.is_progressing() && unplaced_bytes - least_bytes > backlog_bytes_max;
+        *is_behind = is_progressing && unplaced_bytes - least_bytes > backlog_bytes_max;
         if *is_behind && !was_behind {
             out.mark(Mark::ApplyWaitsForValueFile);
         }
@@ -150,6 +178,9 @@ impl Store {
         self.values.prefetch.retry(log);
         if log.value_files.is_used() {
             self.watches.release_value_files();
+        }
+        if log.ticks.is_multiple_of(REREAD_TICKS) {
+            self.values.collection.suspects.extend(self.values.repair.damaged_file(log.ticks / REREAD_TICKS));
         }
         self.request_repairs(ctx, log, out);
     }

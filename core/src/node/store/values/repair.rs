@@ -73,6 +73,12 @@ impl Repair {
         self.damaged.range((file, Position::default())..).next().is_some_and(|(number, _)| *number == file)
     }
 
+    /// Returns the file of a damaged value, and of another one in each `turn`.
+    pub(super) fn damaged_file(&self, turn: u64) -> Option<u64> {
+        let files = BTreeSet::from_iter(self.damaged.iter().map(|(file, _)| *file));
+        files.iter().nth(turn.checked_rem(files.len() as u64)? as usize).copied()
+    }
+
     pub(super) fn has_found(&self) -> bool {
         !self.found.is_empty()
     }

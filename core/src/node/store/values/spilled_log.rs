@@ -83,7 +83,7 @@ impl SpilledLog {
     /// Starts to write the applied entries after the index `needed` that are not on disk yet. Does nothing while a
     /// file is being written, or once the pieces take `bytes_max`.
     pub(crate) fn begin_file(&mut self, ctx: &NodeContext, log: &mut Log, needed: LogIndex, bytes_max: u64) {
-        if self.file.is_some() || self.bytes >= bytes_max || lacks_space(log) || ctx.is_stopping {
+        if self.file.is_some() || self.bytes >= bytes_max || log.grants.is_tight || ctx.is_stopping {
             return;
         }
         let after = log.consensus.spilled().map_or(needed, |(_, last)| last);
@@ -130,10 +130,10 @@ impl SpilledLog {
     pub(crate) fn advance(&mut self, log: &mut Log, needed: Option<LogIndex>, out: &mut Outputs) {
         let Some(needed) = needed else { return self.clear(log) };
         let is_denied = self.file.as_ref().is_some_and(|file| file.denied_bytes().is_some());
-        if (is_denied || lacks_space(log)) && !self.pieces.is_empty() {
+        if (is_denied || log.grants.is_tight) && !self.pieces.is_empty() {
             out.mark(Mark::SpilledLogDropped);
         }
-        if lacks_space(log) {
+        if log.grants.is_tight {
             return self.clear(log);
         }
         if is_denied {
@@ -187,9 +187,4 @@ impl SpilledLog {
             }
         }
     }
-}
-
-/// On a full disk, the space is for the WAL and the checkpoint.
-fn lacks_space(log: &Log) -> bool {
-    log.lacks_reserve || log.writer.lacks_space()
 }
