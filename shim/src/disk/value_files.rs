@@ -1,26 +1,34 @@
 //! Reads value files for responses, watch events, backups and tools. The node's own reads are disk actions.
 //!
 //! A file is opened on its first read, and the most recently opened ones stay open. A file that the node removes stays
-//! open for as long as a view refers to it.
+//! open for as long as a view refers to it. If too many do, as during a slow backup, it is *parked* instead: it gets a
+//! temporary name, and is removed with its last view, or by the next start.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use detcd_core::NodeConfig;
+use detcd_core::snapshot::CHECKPOINT_DIR;
 use detcd_core::types::Revision;
 use detcd_core::value_disk::{ValueDisk, ValueReader};
 
 use super::scratch::{PAGE_BYTES, ScratchFile};
+use crate::os::durable;
 use crate::os::fs::{File, FileSystem, OpenMode, fs};
 use crate::os::host::Host;
 use crate::os::memory::limit_bytes;
 
-/// How many files stay open, besides those that were removed.
-const OPEN_FILES_MAX: usize = 64;
+/// How many files stay open: of those that have a name, and of those that were removed.
+const OPEN_FILES_MAX: usize = 32;
+
+/// How often `Defragment` checks whether the parked files are gone.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// By default, the store may take this percentage of the memory limit before values move to disk.
 const BUDGET_PERCENT: u64 = 40;
@@ -48,6 +56,9 @@ struct Shared {
     report: AssertUnwindSafe<Report>,
     readers: Mutex<BTreeMap<String, Weak<Reader>>>,
     opened: Mutex<VecDeque<Arc<File>>>,
+    /// The numbers of the files that are open and removed, and of those that are parked.
+    removed: AtomicUsize,
+    parked: AtomicUsize,
     spool_dir: PathBuf,
     /// A tool's temporary file, and the offset of its next write.
     spool: Mutex<Option<(Arc<ScratchFile>, u64)>>,
@@ -62,6 +73,8 @@ struct Reader {
 enum Handle {
     /// The file is closed if this is dangling.
     Cached(Weak<File>),
+    /// The same under its temporary name.
+    Parked(Weak<File>),
     Removed(Arc<File>),
 }
 
@@ -90,6 +103,8 @@ impl ValueFiles {
             report: AssertUnwindSafe(report),
             readers: Mutex::default(),
             opened: Mutex::default(),
+            removed: AtomicUsize::new(0),
+            parked: AtomicUsize::new(0),
             spool_dir: spool_dir.into(),
             spool: Mutex::default(),
         }))
@@ -107,14 +122,33 @@ impl ValueFiles {
     }
 
     /// Keeps a file readable that is about to be removed, if a view still refers to it.
-    pub(super) fn keep_open(&self, name: &str) {
+    pub(super) fn keep_readable(&self, name: &str) -> io::Result<()> {
         let reader = lock(&self.0.readers).remove(name).as_ref().and_then(Weak::upgrade);
-        let Some(reader) = reader else { return };
+        let Some(reader) = reader else { return Ok(()) };
         let mut handle = lock(&reader.handle);
-        // If it cannot be opened, neither could a read have.
-        if let Ok(file) = reader.open(&mut handle) {
+        if self.0.removed.load(Ordering::SeqCst) < OPEN_FILES_MAX
+            && let Ok(file) = reader.open(&mut handle)
+        {
             *handle = Handle::Removed(file);
+            self.0.removed.fetch_add(1, Ordering::SeqCst);
+            return Ok(());
         }
+        match self.0.fs.rename(&self.0.data_dir.join(name), &reader.parked_path()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            renamed => renamed?,
+        }
+        *handle = Handle::Parked(handle.file().as_ref().map_or_else(Weak::new, Arc::downgrade));
+        self.0.parked.fetch_add(1, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Waits until no file is parked, and makes their removal durable.
+    pub(crate) async fn outlast_parked(&self, host: &Host) -> io::Result<()> {
+        while self.0.parked.load(Ordering::SeqCst) > 0 {
+            host.sleep(POLL_INTERVAL).await;
+        }
+        let dir = self.0.data_dir.join(CHECKPOINT_DIR);
+        host.spawn_blocking(move || durable::sync_dir(&dir)).await
     }
 }
 
@@ -170,13 +204,22 @@ impl ValueDisk for ValueFiles {
 }
 
 impl Reader {
+    fn parked_path(&self) -> PathBuf {
+        self.shared.data_dir.join(format!("{}.tmp", self.name))
+    }
+
     fn open(&self, handle: &mut Handle) -> io::Result<Arc<File>> {
         if let Some(file) = handle.file() {
             return Ok(file);
         }
         let shared = &self.shared;
-        let file = Arc::new(shared.fs.open(&shared.data_dir.join(&self.name), OpenMode::Read)?);
-        *handle = Handle::Cached(Arc::downgrade(&file));
+        let (path, cached) = match handle {
+            Handle::Cached(cached) => (shared.data_dir.join(&self.name), cached),
+            Handle::Parked(cached) => (self.parked_path(), cached),
+            Handle::Removed(_) => unreachable!("a removed file stays open"),
+        };
+        let file = Arc::new(shared.fs.open(&path, OpenMode::Read)?);
+        *cached = Arc::downgrade(&file);
         let mut opened = lock(&shared.opened);
         opened.push_back(Arc::clone(&file));
         let oldest = if opened.len() > OPEN_FILES_MAX { opened.pop_front() } else { None };
@@ -189,7 +232,7 @@ impl Reader {
 impl Handle {
     fn file(&self) -> Option<Arc<File>> {
         match self {
-            Handle::Cached(file) => file.upgrade(),
+            Handle::Cached(file) | Handle::Parked(file) => file.upgrade(),
             Handle::Removed(file) => Some(Arc::clone(file)),
         }
     }
@@ -215,8 +258,19 @@ impl Drop for Reader {
             readers.remove(&self.name);
         }
         drop(readers);
-        if let Some(file) = lock(&self.handle).file() {
+        let handle = lock(&self.handle);
+        if let Some(file) = handle.file() {
             lock(&self.shared.opened).retain(|opened| !Arc::ptr_eq(opened, &file));
+        }
+        match *handle {
+            Handle::Cached(_) => {}
+            Handle::Removed(_) => _ = self.shared.removed.fetch_sub(1, Ordering::SeqCst),
+            Handle::Parked(_) => {
+                if let Err(error) = self.shared.fs.remove_file(&self.parked_path()) {
+                    tracing::warn!(%error, path = %self.parked_path().display(), "failed to remove a value file");
+                }
+                self.shared.parked.fetch_sub(1, Ordering::SeqCst);
+            }
         }
     }
 }
@@ -244,22 +298,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removed_file_stays_readable_while_more_files_are_read_than_stay_open() {
+    fn removed_files_stay_readable_although_more_are_removed_and_read_than_stay_open() {
         let dir = tempfile::tempdir().unwrap();
         let files = ValueFiles::of_tool(dir.path(), dir.path());
         let create = |number: usize| {
             std::fs::write(dir.path().join(number.to_string()), format!("{number:04}")).unwrap();
             files.open(&number.to_string())
         };
-        let readers: Vec<_> = (0..2 * OPEN_FILES_MAX).map(create).collect();
-        files.keep_open("0");
-        std::fs::remove_file(dir.path().join("0")).unwrap();
+        let readers: Vec<_> = (0..4 * OPEN_FILES_MAX).map(create).collect();
+        for number in 0..3 * OPEN_FILES_MAX {
+            files.keep_readable(&number.to_string()).unwrap();
+            let is_unlinked = std::fs::remove_file(dir.path().join(number.to_string())).is_ok();
+            assert_eq!(is_unlinked, number < OPEN_FILES_MAX);
+        }
         for (number, reader) in readers.iter().enumerate().chain(readers.iter().enumerate()) {
             assert_eq!(reader.read(0, 4).unwrap(), format!("{number:04}").into_bytes());
         }
         assert_eq!(lock(&files.0.opened).len(), OPEN_FILES_MAX);
         drop(readers);
         assert!(lock(&files.0.opened).is_empty() && lock(&files.0.readers).is_empty());
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), OPEN_FILES_MAX);
     }
 
     #[test]

@@ -181,7 +181,7 @@ impl Worker {
         let path = self.dir.path_of(name);
         let file = self.opened.remove(name).map(|opened| opened.file);
         let file = if is_value_file(name) {
-            self.value_files.iter().for_each(|files| files.keep_open(name));
+            self.value_files.iter().try_for_each(|files| files.keep_readable(name))?;
             // The reclaimer would truncate it under its readers.
             None
         } else {

@@ -47,6 +47,7 @@ use tokio::sync::watch::Receiver;
 pub use self::large_reads::LargeReads;
 pub use self::routes::Routes;
 
+use crate::disk::value_files::ValueFiles;
 use crate::driver::calls::Calls;
 use crate::driver::fair_queue::{Connection, Origin};
 use crate::driver::require_leader::Leadership;
@@ -88,6 +89,8 @@ pub struct Services {
     tracer: OnceLock<Arc<Tracer>>,
     /// Set if the member has an archive.
     archive: OnceLock<crate::archive::DemandQueue>,
+    /// Set if the member has a data directory.
+    values: OnceLock<ValueFiles>,
     /// Set with `--standby-of`.
     standby: OnceLock<Arc<crate::standby::Standby>>,
 }
@@ -174,6 +177,7 @@ impl Services {
             holders: Arc::default(),
             tracer: OnceLock::new(),
             archive: OnceLock::new(),
+            values: OnceLock::new(),
             standby: OnceLock::new(),
         })
     }

@@ -145,6 +145,7 @@ impl Member {
         let connections = connections(host.files_max());
         let reads = LargeReads::new(&calls, Arc::clone(&memory), metrics.large_reads());
         let services = Services::new(reads, users, stops.clone(), config.election_timeout, chunk_bytes);
+        services.defragment_with(values.clone());
         let counted = Arc::default();
         let keyring = start_monitors(&config, &keys, &calls, &memory, &counted, &metrics)?;
         tasks.extend(watch_expiries(&host, &config, &metrics));
@@ -155,15 +156,8 @@ impl Member {
         let standby = start_standby(&config, &calls, &services, &metrics, &mut tasks)?;
         let probes = Server::new(Probes::new(plain.clone()), 0, ConnectionConfig::default(), Arc::clone(&memory));
         // Serve probes at once, so that a liveness probe does not kill a member that waits or loads.
-        tasks.extend(client_port::all(
-            &host,
-            probe_ports,
-            &[],
-            probes.into(),
-            client_port::probes(),
-            Arc::default(),
-            &stops,
-        ));
+        let permits = client_port::probes();
+        tasks.extend(client_port::all(&host, probe_ports, &[], probes.into(), permits, Arc::default(), &stops));
         let plain = with_debugging(plain, &config, &calls, &metrics);
         let mut routes = Routes::new(&config, services, plain, refuses, &metrics);
         tasks.push(routes.start_console(&config, dialer, &metrics, Arc::clone(&counted)));

@@ -95,6 +95,7 @@ struct StateGauges {
     leases: IntGauge,
     is_disk_full: IntGauge,
     is_stranded: IntGauge,
+    is_recorder_paused: IntGauge,
     has_two_histories: IntGauge,
     is_alone: IntGauge,
     files_used: IntGauge,
@@ -104,6 +105,7 @@ struct StateGauges {
     is_version_held: IntGauge,
     /// Whether `--hold-cluster-version` is set.
     holds_version: bool,
+    records: bool,
     expects_peers: bool,
 }
 
@@ -198,6 +200,7 @@ impl Metrics {
             leases: new("detcd_server_leases", "Number of leases."),
             is_disk_full: new("detcd_server_is_disk_full", "Whether the member rejects writes for lack of disk space."),
             is_stranded: new("detcd_server_is_stranded", "Whether this member cannot serve although a quorum can."),
+            is_recorder_paused: new("detcd_recorder_is_paused", "Whether value files keep --record from recording."),
             has_two_histories: new("detcd_server_has_two_histories", "Whether a peer has a different history."),
             files_used: new("os_fd_used", "Number of open file descriptors."),
             files_max: new("os_fd_limit", "The limit on open file descriptors."),
@@ -205,6 +208,7 @@ impl Metrics {
             cluster_version: new("detcd_cluster_version", "detcd's cluster version."),
             is_version_held: new("detcd_cluster_version_held", "Whether this member holds an older cluster version."),
             holds_version: config.holds_version,
+            records: config.record.is_some(),
             is_alone: new("detcd_server_is_unexpectedly_alone", "Whether this sole member's flags list others."),
             expects_peers: config.expects_peers(),
         };
@@ -314,6 +318,7 @@ impl Metrics {
             (&gauges.leases, number(view.lease_count())),
             (&gauges.is_disk_full, i64::from(status.is_disk_full)),
             (&gauges.is_stranded, i64::from(status.is_stranded)),
+            (&gauges.is_recorder_paused, i64::from(gauges.records && view.has_value_files())),
             (&gauges.has_two_histories, i64::from(has_two_histories)),
             (&gauges.files_used, fs().read_dir(DESCRIPTORS_DIR.as_ref()).map_or(0, |files| number(files.len() as u64))),
             (&gauges.files_max, number(calls.host().files_max() as u64)),
