@@ -7,6 +7,7 @@ mod damage;
 mod loss;
 mod outcome;
 mod rope;
+mod unlinked;
 mod value_faults;
 mod value_readers;
 mod wal;
@@ -147,6 +148,10 @@ pub struct Disk {
     failing: Option<Failing>,
     /// The total number of bytes that the member's files may take while the disk is full.
     quota_bytes: u64,
+    /// The size of the disk, if it has one.
+    size_bytes: Option<u64>,
+    /// The contents of the files that are removed but still open, by inode.
+    unlinked: SortedMap<u64, Rope>,
     /// While fsyncs are ignored, what a power loss really leaves.
     media: Option<Arc<Disk>>,
     /// The inodes of the value files that have a flipped bit.
@@ -170,14 +175,21 @@ impl Disk {
         self.quota_bytes = if reuses { self.used_bytes() } else { 0 };
     }
 
-    fn used_bytes(&self) -> u64 {
-        self.names.values().map(|inode| self.inodes[inode].live.len()).sum()
+    /// Gives the disk a size, beyond which allocations fail.
+    pub fn resize(&mut self, size_bytes: Option<u64>) {
+        self.size_bytes = size_bytes;
     }
 
-    /// Returns whether `file` may grow to `size_bytes` while the disk is full.
-    fn fits(&self, file: &FileName, size_bytes: u64) -> bool {
-        let had_bytes = self.names.get(file).map_or(0, |inode| self.inodes[inode].live.len());
-        self.used_bytes() + size_bytes.saturating_sub(had_bytes) <= self.quota_bytes
+    /// Returns the space that all files take, with those that are removed but still open.
+    pub fn used_bytes(&self) -> u64 {
+        let named = self.names.values().map(|inode| &self.inodes[inode].live);
+        named.chain(self.unlinked.values()).map(Rope::len).sum()
+    }
+
+    /// Returns whether the files may grow by `bytes`. If `has_space` is false, other programs have filled the disk.
+    fn fits(&self, bytes: u64, has_space: bool) -> bool {
+        let limits = self.size_bytes.into_iter().chain((!has_space).then_some(self.quota_bytes));
+        limits.min().is_none_or(|limit| self.used_bytes() + bytes <= limit)
     }
 
     /// Makes the next write or fsync fail. `None` cancels a pending failure. Returns the one that was pending.
@@ -194,7 +206,9 @@ impl Disk {
         }
         let mut durable = None;
         let reply = match action {
-            DiskAction::Allocate { file, size_bytes } if !has_space && !self.fits(&file, size_bytes) => {
+            DiskAction::Allocate { file, size_bytes }
+                if !self.fits(size_bytes.saturating_sub(self.size_of(&file).unwrap_or(0)), has_space) =>
+            {
                 Err(DiskError::NoSpace)
             }
             DiskAction::Allocate { file, size_bytes } => {

@@ -187,8 +187,6 @@ impl Scenario {
                 // These would rule out the drills.
                 request_bytes_max: None,
                 strict_reconfig_check: None,
-                // This level has no value files.
-                value_budget_bytes: None,
                 ..drawn
             }
         });

@@ -101,8 +101,6 @@ pub const TABLE: &[(Features, [Support; 7], &str)] = &[
         "Real hosts are Linux's."),
     (Settings(&["disk.damaged_members_max",
                 "disk.intact_quorum_until_ms"]),            [YES, YES, NO,  NO,  OUT, OUT, OUT], OF_SWARM),
-    (Settings(&["knobs.value_budget_bytes"]),               [YES, YES, NO,  NO,  OUT, OUT, OUT],
-        "Value files need a disk on which an unlinked file stays readable."),
     (KnobsWithFlags,                                        [YES, YES, YES, YES, YES, YES, YES], ""),
     (OtherKnobs,                                            [YES, YES, YES, YES, YES, YES, OUT], OF_DETCD),
     (Settings(&["[workload]"]),                             [YES, YES, YES, IGN, IGN, IGN, YES], ""),

@@ -55,7 +55,7 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
     world.plan.nodes.machines().for_each(|machine| Process::kill(world, machine, Death::PowerLoss, "lost power"));
     let before = {
         let machines = &mut world.lock().machines;
-        machines.iter_mut().for_each(|machine| (machine.first_log_end, machine.first_view) = (None, None));
+        machines.iter_mut().for_each(|machine| machine.is_recovering = true);
         // Unless the member had applied and fsynced its whole log, its disk may differ from its last view.
         machines[survivor].is_settled.then(|| machines[survivor].view.clone())
     };

@@ -257,7 +257,6 @@ impl Scenario {
             "network.lost_reports_permille" => self.network.get_or_insert_default().lost_reports_permille = None,
             "network.false_reports_per_minute" => self.network.get_or_insert_default().false_reports_per_minute = None,
             "disk.intact_quorum_until_ms" => self.disk.get_or_insert_default().intact_quorum_until_ms = None,
-            "knobs.value_budget_bytes" => self.knobs.get_or_insert_default().value_budget_bytes = None,
             "disk.damaged_members_max" => self.disk.get_or_insert_default().damaged_members_max = None,
             SEVERAL_REGIONS => self.workload.get_or_insert_default().regions.truncate(1),
             EXPECT_BOUNDS => self.expect = Expect::default(),

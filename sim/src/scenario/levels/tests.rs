@@ -54,10 +54,6 @@ fn a_level_rejects_what_it_cannot_do() {
         (fault("kind = 'crash', when = 'join'") + "[server]", "`when` is not supported with a `[server]` section"),
         ("[server]\n[members]\nold_members = 1".into(), "`old_members` is not supported with a `[server]` section"),
         ("[releases]\n[members]\nold_members = 1".into(), "`old_members` is not supported with a `[releases]` section"),
-        (
-            "[server]\n[knobs]\nvalue_budget_bytes = 0".into(),
-            "`value_budget_bytes` is not supported with a `[server]` section",
-        ),
         ("[server]\n[releases]".into(), "`releases` is not supported with a `[server]` section"),
         ("[server]\n[program]".into(), "`program` is not supported with a `[server]` section"),
         ("[program]\n[users]".into(), "`users` is not supported with a `[program]` section"),
@@ -87,7 +83,7 @@ fn what_is_left_for_a_program_is_a_valid_scenario() {
     assert_eq!(reduced.problems(), []);
     let expected = "[archive], [expect] bounds, [members], [users], all but the first region of clients, \
         damaged_members_max, duplicate_permille, false_reports_per_minute, intact_quorum_until_ms, \
-        lost_reports_permille, minority_left_behind_permille, reset_permille, snapshot_scale, value_budget_bytes";
+        lost_reports_permille, minority_left_behind_permille, reset_permille, snapshot_scale";
     assert_eq!(Vec::from_iter(left_out).join(", "), expected);
 }
 

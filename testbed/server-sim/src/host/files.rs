@@ -8,9 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use detcd::environment::{File, FileKind, FileSystem, LockMode, Metadata, OpenFile, OpenMode};
 use detcd_core::{DiskAction, DiskReply};
+use detcd_sim::disk::Disk;
 
 use super::process::{Death, Process};
-use super::volume::{DIR, Handle, Interrupt, LINK, Volume, parent};
+use super::volume::{DIR, Handle, Interrupt, LINK, Target, Volume, parent};
 
 impl Process {
     /// Calls `work` with the volume. All calls of a dead process fail.
@@ -56,15 +57,17 @@ impl Process {
 
     fn unlink(&self, name: &str) -> io::Result<()> {
         self.on_volume(|volume| volume.drive.disk.size_of(name).ok_or(ErrorKind::NotFound.into()))?;
-        self.issue(DiskAction::Remove { file: name.into() })?;
-        self.rename_handles(name, None)
+        self.displace(name, DiskAction::Remove { file: name.into() })
     }
 
-    fn rename_handles(&self, from: &str, to: Option<&str>) -> io::Result<()> {
+    /// Performs an action that takes `name` from its file. The handles of that file stay usable.
+    fn displace(&self, name: &str, action: DiskAction) -> io::Result<()> {
+        let unlinked = self.on_volume(|volume| Ok(volume.keep_open(name)))?;
+        let result = self.issue(action).map(drop);
         self.on_volume(|volume| {
-            let open = volume.handles.values_mut().filter(|handle| handle.name.as_deref() == Some(from));
-            open.for_each(|handle| handle.name = to.map(String::from));
-            Ok(())
+            volume.retarget(name, unlinked.filter(|_| result.is_ok()));
+            volume.close_unlinked();
+            result
         })
     }
 }
@@ -72,6 +75,9 @@ impl Process {
 impl FileSystem for Process {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<File> {
         let name = self.resolve(path, true)?;
+        if self.on_volume(|volume| Ok(volume.handles.len() >= volume.handles_max))? {
+            return Err(io::Error::other("Too many open files"));
+        }
         match (self.on_volume(|volume| Ok(volume.kind(&name)))?, mode) {
             (None, OpenMode::Read | OpenMode::Write) => return Err(ErrorKind::NotFound.into()),
             (None, _) => self.create(&name)?,
@@ -82,7 +88,7 @@ impl FileSystem for Process {
         }
         let number = self.on_volume(|volume| {
             let number = volume.handles.last_key_value().map_or(0, |(number, _)| number + 1);
-            volume.handles.insert(number, Handle { name: Some(name), lock: None });
+            volume.handles.insert(number, Handle { target: Target::Named(name), lock: None });
             Ok(number)
         })?;
         Ok(Box::new(Opened { process: self.arc(), number }))
@@ -129,9 +135,11 @@ impl FileSystem for Process {
         if self.on_volume(|volume| Ok(volume.kind(&from)))? == Some(FileKind::Dir) {
             return self.on_volume(|volume| volume.rename_dir(&from, &to));
         }
-        self.issue(DiskAction::Rename { from: from.as_str().into(), to: to.as_str().into() })?;
-        self.rename_handles(&to, None)?;
-        self.rename_handles(&from, Some(&to))
+        self.displace(&to, DiskAction::Rename { from: from.as_str().into(), to: to.as_str().into() })?;
+        self.on_volume(|volume| {
+            volume.retarget(&from, Some(Target::Named(to)));
+            Ok(())
+        })
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
@@ -192,16 +200,19 @@ struct Opened {
 }
 
 impl Opened {
-    /// The disk drops a file when it is unlinked, so later calls on it fail.
-    fn name(&self) -> io::Result<String> {
-        self.process.on_volume(|volume| volume.handles[&self.number].name.clone().ok_or(ErrorKind::NotFound.into()))
+    fn target(&self) -> io::Result<Target> {
+        self.process.on_volume(|volume| Ok(volume.handles[&self.number].target.clone()))
+    }
+
+    /// Calls `work` on the disk of a file that has lost its name. A disk that was replaced no longer has the file.
+    fn on_unlinked<T>(&self, work: impl FnOnce(&mut Disk) -> Option<T>) -> io::Result<T> {
+        self.process.on_volume(|volume| work(&mut volume.drive.disk).ok_or(ErrorKind::NotFound.into()))
     }
 
     fn set_lock(&self, lock: Option<LockMode>) -> io::Result<()> {
-        let name = self.name()?;
+        let target = self.target()?;
         self.process.on_volume(|volume| {
-            let is_other =
-                |(number, handle): &(&u64, &Handle)| **number != self.number && handle.name == Some(name.clone());
+            let is_other = |(number, handle): &(&u64, &Handle)| **number != self.number && handle.target == target;
             let mut held = volume.handles.iter().filter(is_other).filter_map(|(_, handle)| handle.lock.zip(lock));
             if held.any(|modes| modes != (LockMode::Shared, LockMode::Shared)) {
                 return Err(ErrorKind::WouldBlock.into());
@@ -214,12 +225,24 @@ impl Opened {
 
 impl OpenFile for Opened {
     fn metadata(&self) -> io::Result<Metadata> {
-        let name = self.name()?;
-        self.process.on_volume(|volume| volume.metadata(&name))
+        match self.target()? {
+            Target::Named(name) => self.process.on_volume(|volume| volume.metadata(&name)),
+            Target::Unlinked(inode) => {
+                let len = self.on_unlinked(|disk| disk.size_of_unlinked(inode))?;
+                Ok(Metadata { kind: FileKind::File, len, device: 0, inode, links: 0, changed_ns: 0 })
+            }
+        }
     }
 
     fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
-        match self.process.issue(DiskAction::Read { file: self.name()?.into(), offset, len: into.len() as u64 })? {
+        let len = into.len() as u64;
+        let reply = match self.target()? {
+            Target::Named(name) => self.process.issue(DiskAction::Read { file: name.into(), offset, len })?,
+            Target::Unlinked(inode) => {
+                DiskReply::Data(self.on_unlinked(|disk| disk.read_unlinked(inode, offset, len))?)
+            }
+        };
+        match reply {
             DiskReply::Data(bytes) if bytes.len() == into.len() => into.copy_from_slice(&bytes),
             _ => return Err(ErrorKind::UnexpectedEof.into()),
         }
@@ -228,11 +251,17 @@ impl OpenFile for Opened {
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let bytes = Bytes::copy_from_slice(bytes);
-        self.process.issue(DiskAction::Append { file: self.name()?.into(), offset, bytes }).map(drop)
+        match self.target()? {
+            Target::Named(name) => {
+                self.process.issue(DiskAction::Append { file: name.into(), offset, bytes }).map(drop)
+            }
+            Target::Unlinked(inode) => self.on_unlinked(|disk| disk.write_unlinked(inode, offset, bytes)),
+        }
     }
 
     fn grow(&self, _: u64, to: u64) -> io::Result<()> {
-        self.process.issue(DiskAction::Allocate { file: self.name()?.into(), size_bytes: to }).map(drop)
+        let Target::Named(name) = self.target()? else { return Err(ErrorKind::Unsupported.into()) };
+        self.process.issue(DiskAction::Allocate { file: name.into(), size_bytes: to }).map(drop)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -240,7 +269,8 @@ impl OpenFile for Opened {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let name = self.name()?.into();
+        let Target::Named(name) = self.target()? else { return Ok(()) };
+        let name = name.into();
         let is_dir = self.metadata()?.kind == FileKind::Dir;
         self.process.issue(if is_dir { DiskAction::SyncDir { dir: name } } else { DiskAction::Sync { file: name } })?;
         Ok(())
@@ -261,6 +291,9 @@ impl OpenFile for Opened {
 
 impl Drop for Opened {
     fn drop(&mut self) {
-        self.process.on_machine(|machine| machine.volume.handles.remove(&self.number));
+        self.process.on_machine(|machine| {
+            machine.volume.handles.remove(&self.number);
+            machine.volume.close_unlinked();
+        });
     }
 }

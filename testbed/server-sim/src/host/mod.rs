@@ -15,6 +15,7 @@ pub(crate) mod scratch;
 pub(crate) mod socket;
 pub(crate) mod tap;
 pub(crate) mod tcp;
+mod values;
 pub(crate) mod verdicts;
 pub(crate) mod volume;
 pub(crate) mod world;

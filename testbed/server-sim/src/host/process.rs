@@ -5,7 +5,7 @@
 
 use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Once, Weak};
+use std::sync::{Arc, Mutex, Once, PoisonError, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -24,6 +24,7 @@ use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture};
 use super::audit::DiskAudit;
 use super::executor::{self, Owner};
 use super::socket::{self, Listener};
+use super::values::Values;
 use super::world::{EPOCH, MS, Machine, Stream, World, machine_of, sleep};
 use super::{cpu, kubernetes, scratch};
 use crate::event::Event;
@@ -37,6 +38,8 @@ pub(crate) struct Process {
     pub owner: Owner,
     this: Weak<Process>,
     log_rate_limits: LogRateLimits,
+    /// The value files, which its node owns.
+    values: Mutex<Weak<Values>>,
 }
 
 /// How a process dies.
@@ -65,6 +68,7 @@ impl Process {
             owner,
             this: this.clone(),
             log_rate_limits: LogRateLimits::default(),
+            values: Mutex::default(),
         });
         (host.environment, host.disk_audit, host.has_heard) = (process.this.clone(), DiskAudit::default(), false);
         (host.cpu_debt, host.memory) = Default::default();
@@ -95,10 +99,17 @@ impl Process {
     pub fn enter<T>(self: &Arc<Process>, work: impl FnOnce() -> T) -> T {
         report_panics();
         let outer = CURRENT.replace(Some(Arc::clone(self)));
-        let result = environment::enter(Arc::clone(self) as Arc<dyn Environment>, work);
+        let result = environment::enter(Arc::clone(self) as Arc<dyn Environment>, || {
+            self.values().inspect(|values| values.close_unused());
+            work()
+        });
         CURRENT.set(outer);
         self.on_machine(|machine| machine.volume.return_from_call());
         result
+    }
+
+    fn values(&self) -> Option<Arc<Values>> {
+        self.values.lock().unwrap_or_else(PoisonError::into_inner).upgrade()
     }
 
     pub fn arc(&self) -> Arc<Process> {
@@ -250,6 +261,12 @@ impl Environment for Process {
     }
 
     fn tune(&self, config: &mut NodeConfig) {
+        // A drill may start a second server here, which never opens the data directory.
+        if let Some(of_server) = config.value_disk.take_if(|_| self.values().is_none()) {
+            let values = Values::new(&self.arc(), of_server);
+            *self.values.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&values);
+            config.value_disk = Some(values);
+        }
         if self.world.scratch.is_some() {
             return scratch::tune(config, self.world.lock().machines[self.owner.machine].version);
         }
@@ -318,6 +335,7 @@ impl Environment for Process {
     }
 
     fn observe_step(&self, step @ Step { status, view, outputs, .. }: &Step<'_>) {
+        self.values().inspect(|values| values.follow(view));
         if self.world.settings.load.is_some() {
             self.on_machine(|machine| {
                 let swept_records = view.swept_records().saturating_sub(machine.view.swept_records());

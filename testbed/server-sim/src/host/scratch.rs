@@ -89,5 +89,6 @@ impl Scratch {
 /// Keeps the settings that flags give a member, and shrinks its files and waits. `version` is that of its release.
 pub(crate) fn tune(config: &mut NodeConfig, version: u64) {
     (config.wal_segment_bytes, config.wal_mark_interval_bytes) = (64 << 10, 1 << 10);
+    config.value_file_bytes = 16 << 10;
     (config.healthy_after, config.version) = (Duration::from_millis(100), version);
 }

@@ -21,12 +21,17 @@ use detcd_sim::sorted::SortedMap;
 pub(super) const DIR: &str = "\0dir";
 pub(crate) const LINK: &str = "\0link";
 
+/// The descriptors that a member keeps from its clients.
+const HANDLES_MAX: usize = 512;
+
 pub(crate) struct Volume {
     pub drive: Drive,
     machine: MachineId,
     odds: DiskOdds,
     /// The open files of the running process.
     pub(super) handles: SortedMap<u64, Handle>,
+    /// How many it may have.
+    pub handles_max: usize,
     /// The number of times that each provisioned file has been replaced.
     versions: SortedMap<String, i128>,
     call: Call,
@@ -49,9 +54,16 @@ pub(crate) enum Interrupt {
 }
 
 pub(super) struct Handle {
-    /// `None` once the file has been unlinked.
-    pub name: Option<String>,
+    pub target: Target,
     pub lock: Option<LockMode>,
+}
+
+/// The file of a handle.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Target {
+    Named(String),
+    /// The inode of a file that has lost its name.
+    Unlinked(u64),
 }
 
 /// The blocking calls that the running task has made since it last yielded.
@@ -71,6 +83,7 @@ impl Volume {
             machine,
             odds,
             handles,
+            handles_max: HANDLES_MAX,
             versions,
             call,
             failed_at: None,
@@ -119,6 +132,7 @@ impl Volume {
     pub fn release(&mut self, power_loss: Option<u64>) {
         self.return_from_call();
         (self.handles, self.interrupt) = (SortedMap::new(), None);
+        self.close_unlinked();
         let Some(draw) = power_loss else { return };
         self.drive.disk.crash(self.odds.crash, draw);
         let is_orphan = |volume: &Volume, name: &str| volume.kind(parent(name)).is_none();
@@ -126,6 +140,25 @@ impl Volume {
             self.durably(DiskAction::Remove { file: orphan.as_str().into() });
             self.durably(DiskAction::SyncDir { dir: parent(&orphan).into() });
         }
+    }
+
+    /// Keeps the contents of a file that is about to lose its name, if it is open. Returns the target of its handles.
+    pub(super) fn keep_open(&mut self, name: &str) -> Option<Target> {
+        let is_open = self.handles.values().any(|handle| matches!(&handle.target, Target::Named(own) if own == name));
+        is_open.then(|| self.drive.disk.keep_open(name)).flatten().map(Target::Unlinked)
+    }
+
+    /// Points the handles of the file `from` at `to`.
+    pub(super) fn retarget(&mut self, from: &str, to: Option<Target>) {
+        let Some(to) = to else { return };
+        let from = Target::Named(from.into());
+        self.handles.values_mut().filter(|handle| handle.target == from).for_each(|handle| handle.target = to.clone());
+    }
+
+    /// Frees the files that have neither a name nor a handle.
+    pub(super) fn close_unlinked(&mut self) {
+        let handles = &self.handles;
+        self.drive.disk.close_unlinked(|inode| handles.values().any(|handle| handle.target == Target::Unlinked(inode)));
     }
 
     /// Performs an action at once, whatever faults are active.

@@ -129,6 +129,8 @@ pub(crate) struct Machine {
     /// The node's last log index when it first served. `first_view` is its store once it had applied that index.
     pub first_log_end: Option<LogIndex>,
     pub first_view: Option<StoreView>,
+    /// Whether those two are recorded. Otherwise the view would keep its value files open.
+    pub is_recovering: bool,
     /// Whether the running node has received a frame.
     pub has_heard: bool,
     pub disk_audit: DiskAudit,
@@ -170,7 +172,7 @@ impl Machine {
     /// Records the state of the node after a step.
     pub fn record_step(&mut self, status: &NodeStatus, view: &StoreView) {
         if status.phase == Phase::Serving {
-            if status.applied >= *self.first_log_end.get_or_insert(status.last) {
+            if self.is_recovering && status.applied >= *self.first_log_end.get_or_insert(status.last) {
                 self.first_view.get_or_insert_with(|| view.clone());
             }
             self.view = view.clone();
@@ -214,6 +216,7 @@ impl World {
             is_settled: false,
             first_log_end: None,
             first_view: None,
+            is_recovering: false,
             has_heard: false,
             disk_audit: DiskAudit::default(),
             cluster: ORIGINAL,

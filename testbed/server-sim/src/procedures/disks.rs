@@ -38,7 +38,8 @@ fn keys_on(disk: &Disk, token: &str) -> BTreeSet<u64> {
 
 pub(super) fn keys_in(view: &StoreView) -> BTreeSet<u64> {
     // Clients do not delete. A recovery may have compacted older keys, whose loss no rollback excuses.
-    view.events_since(2).filter_map(|event| str::from_utf8(&event.kv?.key).ok()?.parse().ok()).collect()
+    let records = view.records_between(2, view.revision());
+    records.iter().filter_map(|record| str::from_utf8(record.key()).ok()?.parse().ok()).collect()
 }
 
 impl Operator {

@@ -19,6 +19,8 @@ use crate::host::executor::spawn;
 use crate::host::world::{SECOND, sleep};
 
 const PROBE_INTERVAL: Nanos = 2 * SECOND;
+/// Only a value can move to a value file.
+const VALUE: &str = "a value that is longer than a reference to it";
 
 /// A connection to one process, which stays in one cluster.
 pub(super) struct Session {
@@ -78,7 +80,7 @@ impl Operator {
 
     pub(super) async fn write(&self, Session { connection, machine, cluster }: &mut Session) -> Kept {
         let (op, sent_at) = (self.clients.new_op(), self.world.now());
-        let put = pb::PutRequest { key: op.0.to_string().into(), ..Default::default() };
+        let put = pb::PutRequest { key: op.0.to_string().into(), value: VALUE.into(), ..Default::default() };
         match Box::pin(self.clients.call(connection, op, Request::Put(put))).await {
             Outcome::Ok(response) => {
                 let term = response.header().map_or(0, |header| header.raft_term);

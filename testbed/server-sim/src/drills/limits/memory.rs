@@ -111,6 +111,8 @@ impl<'a> Hoard<'a> {
 /// A connection's large reads get half of the memory budget. Further ones wait for memory until their timeout, or fail
 /// at once if there is none for their request. Reads that are not large are served all the same.
 pub(super) async fn large_reads(drill: &Drill) -> DrillResult {
+    // A read of a value on disk needs memory, however small it is.
+    skip_unless(drill.world.plan.nodes[drill.machine].value_budget_bytes.is_none())?;
     skip_unless(!drill.world.compacts_itself())?;
     // The first read must still be waiting after the last burst.
     let bursts_max = (drill.request_timeout() / 2 / (drill.round_trip() + 10 * MS)) as usize;
@@ -248,6 +250,8 @@ pub(super) async fn oversized_responses(drill: &Drill) -> DrillResult {
 /// Unread responses may fill the budget for any time. Beyond it, a connection above its share is paused, and is
 /// closed after 30 s. One within its share is not affected. A long value counts once, however many responses have it.
 pub(super) async fn unread_responses(drill: &Drill) -> DrillResult {
+    // It counts on the size of a response from memory. One from disk also has a copy of each value.
+    skip_unless(drill.world.plan.nodes[drill.machine].value_budget_bytes.is_none())?;
     drill.once_in(1)?;
     drill.skip_on_slow_links()?;
     drill.put(&drill.grpc().await?, drill.key("copied"), noise(drill.draw, COPIED_BYTES)).await?;

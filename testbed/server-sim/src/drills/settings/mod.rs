@@ -5,6 +5,7 @@ mod advice;
 mod bootstrap;
 mod certificates;
 mod cluster;
+mod disks;
 mod failover;
 mod files;
 mod flags;
@@ -56,4 +57,8 @@ pub(super) const DRILLS: &[(&str, Body)] = drills![
     standby::lost_source,
     accounts::older_files,
     accounts::proven_joins,
+    disks::full_disk,
+    disks::tight_snapshot,
+    disks::returned_space,
+    disks::slow_backup,
 ];
