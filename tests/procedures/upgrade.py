@@ -82,8 +82,11 @@ def main(detcd, released, folder):
         states += [restart(writer, number, released, []) for number in range(3)]
         assert last_revision(released, archive, key) >= held_revision
         states += [restart(writer, number, detcd, []) for number in range(3)]
+        # Only a later write proves that the archive is complete up to the time of the last state.
+        writer.step(None)
+        _, final_revision = cluster.all_keys()
         cluster.stop()
-    assert last_revision(detcd, archive, key) == states[-1][1]
+    assert last_revision(detcd, archive, key) == final_revision
     for keys, revision, now in states:
         for target in ["--revision", revision], ["--time", now]:
             with tempfile.TemporaryDirectory() as place, Cluster(detcd, Path(place), 1, key) as restored:
