@@ -531,9 +531,13 @@ impl Snapshots {
             headroom.refuse(ctx, growth_bytes, fetch.received_bytes);
             self.receiving.announced = None;
             self.receiving_abandon(log, out);
+        } else if fetch.is_whole && matches!(&fetch.stage, Stage::Fetching(arriving) if arriving.refers()) {
+            // Only now is it known that the last chunks fit, too.
+            self.received_whole(ctx, log, out);
         } else if may_continue {
             self.receiving_take(ctx, log, out);
             self.receiving_send_fetch(ctx, out);
+            self.receiving_fit(ctx, log, own, out);
         }
     }
 
@@ -587,9 +591,6 @@ impl Snapshots {
         fetch.write_waiting(log);
         // Restart the sender's timeout, so that time spent waiting for the disk does not count against it.
         fetch.give_up_at = give_up_at;
-        if fetch.is_whole && matches!(&fetch.stage, Stage::Fetching(arriving) if arriving.refers()) {
-            return self.received_whole(ctx, log, out);
-        }
         if fetch.capacity() > 0 && (taken > 0 || !had_capacity) {
             self.receiving.retries = self.receiving.retries.saturating_sub(1);
             self.receiving_send_fetch(ctx, out);
