@@ -146,8 +146,32 @@ impl Encoder {
     /// # Errors
     /// Fails if a value cannot be read. The encoder must not be used after that.
     pub fn try_next_parts(&mut self, bytes_max: usize) -> Result<Vec<Bytes>, ReadError> {
-        let parts = self.encode(bytes_max).map_err(ReadError::from);
-        parts.map_err(|error| if self.is_of_write { error.after_write() } else { error })
+        self.encode(bytes_max).map_err(|unreadable| self.error(unreadable))
+    }
+
+    /// Reads about `bytes_max` of the values on disk, after the first `skipped` records, and discards them. Returns how
+    /// many records to skip next, or `None` at the end.
+    ///
+    /// # Errors
+    /// Fails if a value cannot be read.
+    pub fn verify_values(&self, skipped: usize, bytes_max: usize) -> Result<Option<usize>, ReadError> {
+        let records = self.segments.iter().flat_map(|segment| match segment {
+            Segment::KeyValues(list) if list.fields.has_value => list.records.as_slice(),
+            _ => &[],
+        });
+        let mut bytes = 0;
+        for (position, record) in records.enumerate().skip(skipped).filter(|(_, record)| record.is_on_disk()) {
+            bytes += record.try_value().map_err(|unreadable| self.error(unreadable))?.len();
+            if bytes >= bytes_max {
+                return Ok(Some(position + 1));
+            }
+        }
+        Ok(None)
+    }
+
+    fn error(&self, unreadable: Box<Unreadable>) -> ReadError {
+        let error = ReadError::from(unreadable);
+        if self.is_of_write { error.after_write() } else { error }
     }
 
     fn encode(&mut self, bytes_max: usize) -> Result<Vec<Bytes>, Box<Unreadable>> {

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -424,11 +425,25 @@ impl Ticket {
         Ok(Box::new(Encoded(self.read_disk(move || encoder.try_next_parts(usize::MAX)).await?)))
     }
 
+    /// Reads all values of a long response before it begins, because an error cannot interrupt a message.
+    async fn verify_values(&self, mut encoder: Encoder) -> Result<Encoder, ReadError> {
+        let piece_bytes = self.reads.piece_bytes;
+        let mut next = Some(0);
+        while let Some(skipped) = next {
+            let (result, rest) = self.read_disk(move || (encoder.verify_values(skipped, piece_bytes), encoder)).await;
+            (next, encoder) = (result?, rest);
+        }
+        Ok(encoder)
+    }
+
     /// Starts the task that encodes a long response. For a short one, returns the ticket as well.
-    async fn reply(self, encoder: Encoder) -> Result<(Box<dyn Reply>, Option<Ticket>), ReadError> {
+    async fn reply(self, mut encoder: Encoder) -> Result<(Box<dyn Reply>, Option<Ticket>), ReadError> {
         let length = encoder.remaining_bytes();
         if length <= self.reads.piece_bytes {
             return Ok((self.short(encoder).await?, Some(self)));
+        }
+        if encoder.reads_disk() && self.reads.calls.published().damaged_values.load(Ordering::Relaxed) > 0 {
+            encoder = self.verify_values(encoder).await?;
         }
         let host = self.reads.calls.host().clone();
         let parts = Produced::spawn(&host, |pieces| self.encode(encoder, pieces));
@@ -473,7 +488,9 @@ impl Ticket {
                 reads.slices.run(&self.turns.slice, sending, job).await
             };
             encoder = rest;
-            let piece = piece.map_err(of_read)?;
+            // The damage is known by the time that the client repeats its read.
+            let resets_stream = !self.reader.has_written;
+            let piece = piece.map_err(|error| grpc::Status { resets_stream, ..of_read(error) })?;
             sent_bytes = piece.iter().map(Bytes::len).sum();
             offered = Arc::new(Mutex::new(piece));
             slot.send(Arc::clone(&offered));

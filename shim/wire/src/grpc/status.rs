@@ -59,12 +59,15 @@ pub struct Status {
     pub code: Code,
     /// The human-readable error message.
     pub message: Cow<'static, str>,
+    /// Whether to reset the stream with `REFUSED_STREAM` instead. gRPC libraries ignore a status that interrupts a
+    /// message, but report this reset as `Unavailable`. They may repeat the call, so it must have had no effect.
+    pub resets_stream: bool,
 }
 
 impl Status {
     /// Creates a status from a code and a message.
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Status {
-        Status { code, message: message.into() }
+        Status { code, message: message.into(), resets_stream: false }
     }
 
     /// Returns grpc-go's `Unimplemented` status for a call to `path`: "unknown method" if `has_service`, and otherwise

@@ -124,7 +124,9 @@ impl Running {
         match polled {
             Ok(Poll::Pending) => None,
             Ok(Poll::Ready(result)) => {
-                if !matches!(self.work, Work::Body(_) | Work::Plain(_)) {
+                if result.as_ref().is_err_and(|status| status.resets_stream) {
+                    connection.reset(number, Reason::RefusedStream);
+                } else if !matches!(self.work, Work::Body(_) | Work::Plain(_)) {
                     end(connection, number, self.has_begun(), &result);
                 }
                 Some(result.map_or_else(|status| status.code, |()| Code::Ok))
