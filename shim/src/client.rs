@@ -288,7 +288,8 @@ impl Client {
         let requests = requests.take_until(dropped);
         let mut request = http::Request::post(format!("{}{path}", self.origin()))
             .header("content-type", "application/grpc")
-            .header("te", "trailers");
+            .header("te", "trailers")
+            .header("user-agent", "detcd");
         if let Some(token) = self.token.lock().unwrap_or_else(PoisonError::into_inner).clone() {
             request = request.header("token", token);
         }

@@ -180,16 +180,17 @@ impl Calls {
 
     /// Waits until [`Calls::is_disconnecting`] has this value.
     pub(crate) async fn disconnecting_is(&self, wanted: bool) {
-        let has_changed = self.disconnects_when_stranded
-            && self.published.status().wait_for(|status| status.is_stranded == wanted).await.is_ok();
-        if wanted && !has_changed {
-            std::future::pending().await
+        match self.disconnects_when_stranded {
+            true => self.stranded_is(wanted).await,
+            false if wanted => std::future::pending().await,
+            false => {}
         }
     }
 
-    /// Waits until the member is stranded.
-    pub(crate) async fn stranded(&self) {
-        if self.published.status().wait_for(|status| status.is_stranded).await.is_err() {
+    /// Waits until the member is stranded, or until it is not. A node that has exited is not.
+    pub(crate) async fn stranded_is(&self, wanted: bool) {
+        let has_exited = self.published.status().wait_for(|status| status.is_stranded == wanted).await.is_err();
+        if has_exited && wanted {
             std::future::pending().await
         }
     }

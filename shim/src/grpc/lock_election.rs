@@ -9,11 +9,11 @@ use detcd_core::locks::{Ask, Conversation, Left, Observe, undo_may_succeed_later
 use detcd_core::proto::etcdserverpb::WatchCreateRequest;
 use detcd_core::proto::v3electionpb as pb;
 use detcd_wire::grpc;
-use futures_util::TryFutureExt as _;
 use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::stranded::Library;
 use super::watch_responses::WatchResponses;
 use super::{CallMetadata, Services, status};
 
@@ -52,10 +52,17 @@ impl Services {
     }
 
     /// Makes a request of a conversation, in a span of its own if the call is traced.
-    fn call_traced(&self, metadata: &CallMetadata, request: Request) -> impl Future<Output = Result<Response, Status>> {
+    async fn call_traced(&self, metadata: &CallMetadata, request: Request) -> Result<Response, Status> {
         let span = metadata.trace.as_ref().and_then(|call| call.request(&request));
-        self.call(metadata, request)
-            .inspect_ok(|response| span.into_iter().for_each(|mut it| it.set_response(response)))
+        let began = self.calls.host().now();
+        let result = loop {
+            match self.call(metadata, request.clone()).await {
+                // No library repeats the call of a conversation.
+                Err(why) if self.outlasts_stranding(metadata, Library::Other, why, began).await => {}
+                result => break result,
+            }
+        };
+        result.inspect(|response| span.into_iter().for_each(|mut it| it.set_response(response)))
     }
 
     /// Opens the watchers of a conversation, with its client's credentials.
@@ -135,7 +142,7 @@ async fn drive<C: Conversation>(
                         biased;
                         received = watching.next() => received,
                         // Only a wait is cut short. A write in flight may take effect, and so runs into its timeout.
-                        () = services.calls.disconnecting_is(true) => {
+                        () = services.disconnects(metadata) => {
                             drop(watching);
                             drop(caller.send(Err(Status::Stranded)));
                             return clean_up(services, metadata, is_enqueued, conversation.leave(), no_call()).await;

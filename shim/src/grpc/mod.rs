@@ -26,6 +26,7 @@ mod routes;
 mod sharing;
 pub(crate) mod standby;
 pub mod status;
+mod stranded;
 mod stream_stats;
 mod watch;
 mod watch_backlog;
@@ -46,6 +47,7 @@ use tokio::sync::watch::Receiver;
 
 pub use self::large_reads::LargeReads;
 pub use self::routes::Routes;
+use self::stranded::Library;
 
 use crate::disk::value_files::ValueFiles;
 use crate::driver::calls::Calls;
@@ -100,6 +102,7 @@ pub struct Services {
 struct CallMetadata {
     /// Whether the client sent etcd's require-leader metadata.
     wants_leader: bool,
+    library: Library,
     /// The client's token and TLS identity.
     credentials: Credentials,
     /// The connection of a gateway call. Its credentials may hold a different `Peer`, without the certificate.
@@ -118,6 +121,7 @@ impl CallMetadata {
         let token = field("token").or_else(|| field("authorization"));
         CallMetadata {
             wants_leader: field(HAS_LEADER) == Some(b"true"),
+            library: Library::Other,
             credentials: Credentials::new(token, peer),
             gateway_peer: None,
             timeout: None,
@@ -141,7 +145,8 @@ impl CallMetadata {
 
 impl From<Call> for CallMetadata {
     fn from(call: Call) -> CallMetadata {
-        CallMetadata { timeout: call.timeout, ..CallMetadata::new(|name| call.request.field(name), call.peer) }
+        let library = Library::of(call.request.field("user-agent").unwrap_or_default());
+        CallMetadata { library, timeout: call.timeout, ..CallMetadata::new(|name| call.request.field(name), call.peer) }
     }
 }
 
@@ -220,7 +225,7 @@ impl Services {
             biased;
             () = self.leadership.lost(), if metadata.wants_leader => api::Status::NoLeader,
             () = self.stops() => api::Status::Stopped,
-            () = self.calls.disconnecting_is(true) => api::Status::Stranded,
+            () = self.disconnects(metadata) => api::Status::Stranded,
             () = self.called_off() => api::Status::Stopped,
         };
         status::to_grpc(why)

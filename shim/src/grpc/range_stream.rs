@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 
 use super::large_reads::Reader;
 use super::producer::{Produced, must_release, unaffordable};
+use super::stranded::Library;
 use super::{CallMetadata, Services, status};
 use crate::logging::audit;
 
@@ -38,7 +39,14 @@ impl Services {
         let span = metadata.trace.as_ref().map(|call| call.range_stream(&request));
         let caller = self.users.caller(&metadata.credentials);
         let open = || self.calls.range_in_chunks(caller.clone(), request.clone(), self.chunk_bytes);
-        let chunks = self.stalled_ranges.admit(open).await;
+        let began = self.calls.host().now();
+        let chunks = loop {
+            match self.stalled_ranges.admit(open).await {
+                // No library repeats this call.
+                Err(why) if self.outlasts_stranding(&metadata, Library::Other, why, began).await => {}
+                result => break result,
+            }
+        };
         let keys = || audit::keys(&request.key, &request.range_end);
         let chunks = chunks.inspect_err(|why| self.audit_refusal(&metadata, "range", keys, *why));
         let (chunks, permit) = chunks.map_err(status::to_grpc)?;

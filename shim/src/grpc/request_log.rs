@@ -46,8 +46,8 @@ pub(super) struct Observed<'a> {
     span: Option<Span>,
     /// The method name, which is the last part of the gRPC path. Its letter case may differ.
     method: &'static str,
-    /// The encoded request. It is decoded a second time only for a log line.
-    message: Bytes,
+    /// The encoded request.
+    pub(super) message: Bytes,
     began: Instant,
     /// The request's [`Request::name`], from its submission to the node until it finishes.
     name: Option<&'static str>,
@@ -138,6 +138,12 @@ impl Observed<'_> {
         self.span = self.metadata.trace.as_ref().and_then(|parent| parent.request(&request));
         self.is_read_only_txn = matches!(&request, Request::Txn(txn) if validate::is_read_only(txn));
         request
+    }
+
+    /// Returns whether a stranded member has refused the request, and has recovered while it was held.
+    pub(super) async fn is_worth_repeating(&self, why: Status) -> bool {
+        // Boxed, so that the future of a get stays small.
+        Box::pin(self.services.outlasts_stranding(self.metadata, self.metadata.library, why, self.began)).await
     }
 
     /// Records the result of the request, and returns it.

@@ -52,12 +52,17 @@ macro_rules! node {
     ($name:ident, $prepare:expr, $complete:expr) => {
         Implementation::One(|services, mut metadata, message| {
             CallResponse::one(async move {
-                let mut observed = services.measure(&mut metadata, stringify!($name), message.clone());
+                let mut observed = services.measure(&mut metadata, stringify!($name), message);
                 let metadata = observed.metadata;
-                let mut request = services.decode_request(message).await?;
-                $prepare(&services, metadata, &mut request).await?;
-                services.admit(metadata).await?;
-                let result = services.call(metadata, observed.submit(Request::$name(request))).await;
+                let result = loop {
+                    let mut request = services.decode_request(observed.message.clone()).await?;
+                    $prepare(&services, metadata, &mut request).await?;
+                    services.admit(metadata).await?;
+                    match services.call(metadata, observed.submit(Request::$name(request))).await {
+                        Err(why) if observed.is_worth_repeating(why).await => {}
+                        result => break result,
+                    }
+                };
                 match observed.finish(result).map_err(to_grpc)? {
                     Response::$name(mut answer) => {
                         $complete(&services, &mut answer);
@@ -76,14 +81,15 @@ macro_rules! keys {
     ($name:ident) => {
         Implementation::One(|services, mut metadata, message| {
             CallResponse::One(Box::pin(async move {
-                let mut observed = services.measure(&mut metadata, stringify!($name), message.clone());
+                let mut observed = services.measure(&mut metadata, stringify!($name), message);
                 let metadata = observed.metadata;
-                let request = services.decode_request(message).await?;
-                services.admit(metadata).await?;
-                let unread = 'unread: {
+                let unread = loop {
+                    let request = services.decode_request(observed.message.clone()).await?;
+                    services.admit(metadata).await?;
                     let result = match services.call_for(metadata, observed.submit(Request::$name(request))).await {
-                        Ok(Answered::Unread(unread)) => break 'unread unread,
+                        Ok(Answered::Unread(unread)) => break unread,
                         Ok(Answered::Whole(response)) => Ok(response),
+                        Err(why) if observed.is_worth_repeating(why).await => continue,
                         Err(why) => Err(why),
                     };
                     return match observed.finish(result).map_err(to_grpc)? {
@@ -377,7 +383,7 @@ impl Routes {
         let answer = if let Some(console) = self.console_of(path) {
             Either::Left(Box::pin(Arc::clone(console).answer(request)))
         } else if self.serves_gateway && gateway::call(path).is_some() {
-            Either::Right(match self.takes_calls() {
+            Either::Right(match is_serving(&self.services.calls) {
                 false => Either::Left(Box::pin(self.answer_once_loaded(request))),
                 true => Either::Right(Arc::clone(&self.gateway).answer(request)),
             })
@@ -399,7 +405,7 @@ impl Routes {
             let mut status = calls.published().status();
             let loaded = async { drop(status.wait_for(|it| !matches!(it.phase, Phase::Loading { .. })).await) };
             calls.host().within(LOADING_TIMEOUT, loaded).await;
-            match takes_calls(&calls) {
+            match is_serving(&calls) {
                 true => gateway.answer(request).await,
                 false => gateway::refused(&to_grpc(api::Status::Stopped)),
             }
@@ -410,8 +416,8 @@ impl Routes {
 /// How long a call of the gateway waits for a member that is loading its data.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn takes_calls(calls: &Calls) -> bool {
-    calls.status().phase.takes_part() && !calls.awaits_auth() && !calls.is_disconnecting()
+fn is_serving(calls: &Calls) -> bool {
+    calls.status().phase.takes_part() && !calls.awaits_auth()
 }
 
 impl Service for Routes {
@@ -449,7 +455,7 @@ impl Service for Routes {
     }
 
     fn takes_calls(&self) -> bool {
-        takes_calls(&self.services.calls)
+        is_serving(&self.services.calls) && !self.services.calls.is_disconnecting()
     }
 
     async fn disconnects(&self) {

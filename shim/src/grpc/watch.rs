@@ -73,8 +73,7 @@ impl Services {
             let why = tokio::select! {
                 biased;
                 why = services.cut_off(&metadata) => why,
-                // Its watchers would be silent while another member has their events.
-                () = services.calls.stranded() => status::to_grpc(api::Status::Stranded),
+                () = services.strands_watchers(&metadata) => status::to_grpc(api::Status::Stranded),
                 Some(why) = cut => status::to_grpc(why),
                 why = sending => why,
                 why = Backlog::release_when_stalled(backlog.clone(), &services.calls) => why,

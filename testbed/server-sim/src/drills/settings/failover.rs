@@ -11,18 +11,20 @@ use detcd_sim::machine::MachineId;
 use futures_util::future::{join, join_all};
 
 use super::cluster::{Members, call, check_equal, check_error, machines};
-use crate::clients::raw::{End, PUT, RANGE, Session, WATCH};
+use crate::clients::raw::{End, PUT, Protocol, RANGE, RANGE_STREAM, Session, WATCH};
 use crate::drills::{Drill, DrillResult};
 use crate::host::world::{SECOND, sleep, within};
 
 /// More than fit into most admission windows, so that some wait for their turn.
 const EARLIER_PUTS: usize = 200;
 
+const GO: &str = "grpc-go/1.80.0";
+
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
 
-/// A follower that cannot reach its leader refuses what it would hold, and ends its watches. With the flag it sends its
-/// clients away.
+/// A follower that cannot reach its leader refuses what it would hold, and ends its watches, if their client repeats
+/// them. With the flag it sends its gRPC clients away.
 pub(super) async fn stranded_member(drill: &Drill) -> DrillResult {
     let members = Members::new(drill);
     let all @ [leader, follower, _] = machines();
@@ -33,7 +35,9 @@ pub(super) async fn stranded_member(drill: &Drill) -> DrillResult {
     members.wait("the member with the highest priority does not lead", || members.leads(leader)).await?;
     members.ready(follower).await?;
     refuses_requests(&members, leader, follower).await?;
+    holds_requests(&members, leader, follower, Protocol::Grpc).await?;
     members.start(follower, &format!("{listing} --disconnect-when-stranded")).await?;
+    holds_requests(&members, leader, follower, Protocol::JsonOverHttp1).await?;
     sends_clients_away(&members, leader, follower).await
 }
 
@@ -47,8 +51,48 @@ async fn health(session: &Session<'_>) -> Result<i32, End> {
     call(session, "grpc.health.v1.Health/Check", &()).await
 }
 
+/// A client that repeats nothing notices no more of a short stall than on etcd. A long one fails it at its timeout.
+async fn holds_requests(members: &Members, leader: MachineId, follower: MachineId, protocol: Protocol) -> DrillResult {
+    let session = members.clients.session(follower, protocol).await?;
+    let put = pb::PutRequest { key: "k".into(), ..Default::default() };
+    let mut watch = session.open(WATCH).await?;
+    watch.send(&create_watcher());
+    watch.receive::<pb::WatchResponse>().await?;
+    members.cut(leader, follower);
+    members.wait_until_stranded().await?;
+    let mut held = session.request(PUT, &put).await?;
+    let others = async {
+        if protocol.is_grpc() {
+            let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
+            let lock = LockRequest { name: "short".into(), lease: 0 };
+            let mut stream = session.request(RANGE_STREAM, &range).await?;
+            call::<LockResponse>(&session, "v3lockpb.Lock/Lock", &lock).await?;
+            stream.next().await?;
+        }
+        Ok::<(), End>(())
+    };
+    let recovery = async {
+        sleep(SECOND).await;
+        members.reconnect(leader, follower).await
+    };
+    let (others, recovery) = join(others, recovery).await;
+    recovery?;
+    others?;
+    held.receive::<pb::PutResponse>().await?;
+    watch.receive::<pb::WatchResponse>().await?;
+    members.cut(leader, follower);
+    members.wait_until_stranded().await?;
+    let began = members.world.now();
+    let refused = session.unary::<pb::PutResponse>(PUT, &put).await;
+    check_error("a held put", refused, Status::NotForwarded.code(), Status::NotForwarded.message())?;
+    ensure!(members.world.now() - began > 6 * SECOND, "a put is refused before its timeout");
+    let end = within(SECOND, watch.rest()).await.map(|(_, end)| end);
+    ensure!(end.as_ref().is_some_and(|end| end.is(Status::Stranded)), "a held watch ends with {end:?}");
+    members.reconnect(leader, follower).await
+}
+
 async fn refuses_requests(members: &Members, leader: MachineId, follower: MachineId) -> DrillResult {
-    let session = members.session(follower).await?;
+    let session = members.session(follower).await?.with(vec![("user-agent", GO.into())]);
     let mut watch = session.open(WATCH).await?;
     watch.send(&create_watcher());
     watch.receive::<pb::WatchResponse>().await?;
@@ -71,7 +115,8 @@ async fn refuses_requests(members: &Members, leader: MachineId, follower: Machin
     let refused = refused.ok_or_else(|| End::Malformed("a stranded member holds a put".into()))?;
     check_error("a put", refused, Status::NotForwarded.code(), Status::NotForwarded.message())?;
     let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
-    let refused = session.unary::<pb::RangeResponse>(RANGE, &range).await;
+    let hurried = session.with(vec![("user-agent", GO.into()), ("grpc-timeout", "8S".into())]);
+    let refused = hurried.unary::<pb::RangeResponse>(RANGE, &range).await;
     check_error("a linearizable range", refused, Status::Stranded.code(), Status::Stranded.message())?;
     session.unary::<pb::RangeResponse>(RANGE, &pb::RangeRequest { serializable: true, ..range }).await?;
     let errors = members.status(follower).await?.errors;
@@ -117,7 +162,7 @@ async fn sends_clients_away(members: &Members, leader: MachineId, follower: Mach
 }
 
 impl Members {
-    fn leads(&self, machine: MachineId) -> bool {
+    pub(super) fn leads(&self, machine: MachineId) -> bool {
         self.world.lock().machines[machine].status.is_some_and(|status| status.role == Role::Leader)
     }
 
