@@ -4,7 +4,7 @@
 //! open for as long as a view refers to it. If too many do, as during a slow backup, it is *parked* instead: it gets a
 //! temporary name, and is removed with its last view, or by the next start.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -56,9 +56,9 @@ struct Shared {
     report: AssertUnwindSafe<Report>,
     readers: Mutex<BTreeMap<String, Weak<Reader>>>,
     opened: Mutex<VecDeque<Arc<File>>>,
-    /// The numbers of the files that are open and removed, and of those that are parked.
+    /// The number of files that are open and removed.
     removed: AtomicUsize,
-    parked: AtomicUsize,
+    parked: Mutex<BTreeSet<String>>,
     spool_dir: PathBuf,
     /// A tool's temporary file, and the offset of its next write.
     spool: Mutex<Option<(Arc<ScratchFile>, u64)>>,
@@ -104,7 +104,7 @@ impl ValueFiles {
             readers: Mutex::default(),
             opened: Mutex::default(),
             removed: AtomicUsize::new(0),
-            parked: AtomicUsize::new(0),
+            parked: Mutex::default(),
             spool_dir: spool_dir.into(),
             spool: Mutex::default(),
         }))
@@ -138,13 +138,14 @@ impl ValueFiles {
             renamed => renamed?,
         }
         *handle = Handle::Parked(handle.file().as_ref().map_or_else(Weak::new, Arc::downgrade));
-        self.0.parked.fetch_add(1, Ordering::SeqCst);
+        lock(&self.0.parked).insert(name.into());
         Ok(())
     }
 
-    /// Waits until no file is parked, and makes their removal durable.
+    /// Waits until the files that are parked now are gone, and makes their removal durable.
     pub(crate) async fn outlast_parked(&self, host: &Host) -> io::Result<()> {
-        while self.0.parked.load(Ordering::SeqCst) > 0 {
+        let earlier = lock(&self.0.parked).clone();
+        while !lock(&self.0.parked).is_disjoint(&earlier) {
             host.sleep(POLL_INTERVAL).await;
         }
         let dir = self.0.data_dir.join(CHECKPOINT_DIR);
@@ -269,7 +270,7 @@ impl Drop for Reader {
                 if let Err(error) = self.shared.fs.remove_file(&self.parked_path()) {
                     tracing::warn!(%error, path = %self.parked_path().display(), "failed to remove a value file");
                 }
-                self.shared.parked.fetch_sub(1, Ordering::SeqCst);
+                lock(&self.shared.parked).remove(&self.name);
             }
         }
     }

@@ -99,6 +99,8 @@ impl Member {
     pub(super) fn defragment(&mut self, call: CallId, _: pb::DefragmentRequest, _: &mut Outputs) {
         let compacted = self.store.state.as_view().compacted();
         self.clients.calls.clear_deadline(call);
+        // The first caller gets the whole timeout, however long the erasure has been blocked.
+        self.erasure.blocked_since.take_if(|_| self.erasure.calls.is_empty());
         self.erasure.calls.push((call, compacted));
         if compacted > self.erasure.erased {
             self.erasure.requested = compacted;
