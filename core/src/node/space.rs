@@ -9,6 +9,9 @@
 //! A member learns of free space only by allocating it, so it holds the space for the first three in its reserve
 //! (`snapshots/reserve.rs`). Writes stop while the reserve could still take two checkpoints in a row, and the files of
 //! a collection. So the store can always shrink, and whatever it shrinks by can be written again.
+//!
+//! A restart or an erasure can cost the WAL its second segment. If the reserve cannot replace it, the account *owes*
+//! the segment: checkpoints and collection go on, and writes stop until they have freed its space.
 
 /// A store with value files needs space for this many more, so that collection can copy the survivors of a deletion.
 pub(super) const SPARE_VALUE_FILES: u64 = 2;
@@ -16,6 +19,9 @@ pub(super) const SPARE_VALUE_FILES: u64 = 2;
 /// Writes stop early by one of this many parts of the store, and by half a segment at most. A follower takes what the
 /// leader has accepted, so the members of a cluster do not stop at the same byte.
 const MARGIN_PARTS: u64 = 8;
+
+/// The WAL borrows the reserve once it has been in urgent need for this many ticks.
+const WAL_WAIT_TICKS: u64 = 10;
 
 /// What a member has on its disk, and what it needs there.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,8 +43,19 @@ pub(super) struct Usage {
     /// What the reserve has, or what is left of it while it is lent.
     pub(super) spare_bytes: u64,
     pub(super) wal: WalNeed,
-    pub(super) is_file_denied: bool,
+    /// For how long the WAL's need has been urgent, since a time without a checkpoint or snapshot in progress.
+    pub(super) wal_stuck_ticks: Option<u64>,
+    pub(super) is_wal_refusing: bool,
+    /// Whether a checkpoint is about to begin that releases a segment.
+    pub(super) frees_segment: bool,
+    /// The size of the smallest value file that the disk has refused.
+    pub(super) denied_file_bytes: Option<u64>,
+    /// Whether values stay in a scarce memory, because the disk has refused their file.
+    pub(super) lacks_memory: bool,
+    /// Whether a checkpoint, a snapshot or a value file is being written, or is about to retry with a loan.
+    pub(super) is_busy: bool,
     pub(super) is_receiving: bool,
+    pub(super) is_stopping: bool,
 }
 
 /// The state of the reserve.
@@ -79,12 +96,16 @@ pub(crate) struct Grants {
     pub(super) may_reserve: bool,
     /// Whether the WAL may allocate its next segment.
     pub(super) may_extend_wal: bool,
-    /// What must be left of the reserve if it is lent for a value file.
-    pub(super) unlent_bytes: u64,
+    /// The size from which the reserve is lent now, if the WAL or a value file needs it.
+    pub(super) lent_from_bytes: Option<u64>,
+    /// Whether a loan ends, unless a new one begins.
+    pub(super) recalls_loan: bool,
     /// How much new value files may take.
     pub(crate) value_file_bytes: u64,
     /// How much clients may add to the store.
     pub(crate) write_bytes: u64,
+    /// Whether a follower takes entries that add data, as far as its WAL has space.
+    pub(crate) may_replicate: bool,
 }
 
 impl Default for Grants {
@@ -104,15 +125,22 @@ pub(super) fn grant(usage: &Usage) -> Grants {
     let available_bytes = spare_bytes + checkpoint_bytes + usage.written_bytes;
     let reserve_bytes = lasting_bytes - kept_bytes + usage.collection_bytes + usage.segment_bytes;
 
-    let is_urgent = wal == WalNeed::Urgent;
+    // Space that has just been freed goes to the WAL's next attempt. A start has freed none.
+    let has_waited = reserve == Holding::Pending || usage.wal_stuck_ticks >= Some(WAL_WAIT_TICKS);
+    let owes_segment = wal == WalNeed::Urgent && has_waited && spare_bytes < wal_loan_bytes(usage);
+    let is_urgent = wal == WalNeed::Urgent && !owes_segment;
     // If other programs have left no reserve at all, refusing a write would save nothing.
-    let is_short = (reserve == Holding::Denied || is_urgent) && (1..reserve_bytes).contains(&spare_bytes);
+    let is_short = (reserve == Holding::Denied || wal == WalNeed::Urgent) && (1..reserve_bytes).contains(&spare_bytes);
     let is_lent = matches!(reserve, Holding::Lent | Holding::Recalled);
     // Once the file is complete, its snapshot record may need a segment.
     let is_writing = usage.written_bytes < new_checkpoint_bytes;
     let lacks_checkpoint = is_short && available_bytes < peak_bytes;
     let margin_bytes = (usage.store_bytes / MARGIN_PARTS).min(usage.segment_bytes / 2);
-    let committed_bytes = lasting_bytes + usage.collection_bytes + margin_bytes;
+    // A disk that is too small for two segments takes writes for as long as the first lasts.
+    let can_repay = owes_segment && usage.store_bytes + spare_bytes >= usage.segment_bytes;
+    let holds_segment = is_urgent && spare_bytes >= wal_loan_bytes(usage);
+    let owed_bytes = if can_repay || holds_segment { usage.segment_bytes } else { 0 };
+    let committed_bytes = lasting_bytes + usage.collection_bytes + margin_bytes + owed_bytes;
     let surplus_bytes = (available_bytes + usage.released_bytes).saturating_sub(committed_bytes);
     let free_bytes = available_bytes.saturating_sub(peak_bytes);
     // The store may grow until a checkpoint has released files.
@@ -126,16 +154,37 @@ pub(super) fn grant(usage: &Usage) -> Grants {
     } else {
         u64::MAX
     };
+    let is_tight = reserve == Holding::Denied || is_lent || wal != WalNeed::Met || usage.denied_file_bytes.is_some();
+    // A byte of the store is in both checkpoints. A follower needs the rest for what arrives until it has reported.
+    let ration_bytes = (surplus_bytes / 2).min(free_bytes.saturating_sub(growth_bytes / 2));
+    let write_bytes = if is_short || is_lent { ration_bytes } else { u64::MAX };
+    let wal_goes_first = is_urgent || usage.is_wal_refusing;
     Grants {
-        is_tight: reserve == Holding::Denied || is_lent || wal != WalNeed::Met || usage.is_file_denied,
+        is_tight,
         reserve_bytes,
-        may_reserve: !is_urgent && !is_replacing && !usage.is_receiving,
-        may_extend_wal: if is_urgent { !(is_lent && is_writing) } else { !is_lent && !lacks_checkpoint },
-        unlent_bytes: next_checkpoint_bytes + growth_bytes,
+        may_reserve: !is_urgent && !is_replacing && !usage.is_receiving && !usage.is_stopping,
+        may_extend_wal: if wal_goes_first { !(is_lent && is_writing) } else { !is_lent && !lacks_checkpoint },
+        lent_from_bytes: loan_bytes(usage, is_urgent, growth_bytes),
+        recalls_loan: is_tight && (is_urgent || !usage.is_busy),
         value_file_bytes,
-        // A byte of the store is in both checkpoints.
-        write_bytes: if is_short || is_lent { (surplus_bytes / 2).min(free_bytes) } else { u64::MAX },
+        write_bytes: if usage.lacks_memory { 0 } else { write_bytes },
+        may_replicate: !usage.lacks_memory,
     }
+}
+
+/// Returns what the reserve must have for a loan to the WAL. The checkpoint's space stays, unless writes are rejected.
+fn wal_loan_bytes(usage: &Usage) -> u64 {
+    usage.segment_bytes + if usage.is_wal_refusing { 0 } else { usage.next_checkpoint_bytes }
+}
+
+/// Returns what the reserve must have for a loan to the WAL or to a value file, or `None` if neither gets one now.
+fn loan_bytes(usage: &Usage, is_wal_first: bool, growth_bytes: u64) -> Option<u64> {
+    if is_wal_first {
+        let is_idle = usage.new_checkpoint_bytes == 0 && !usage.is_receiving;
+        return (is_idle && usage.wal_stuck_ticks >= Some(WAL_WAIT_TICKS)).then_some(wal_loan_bytes(usage));
+    }
+    let file_bytes = usage.denied_file_bytes.filter(|_| !usage.frees_segment)?;
+    Some(file_bytes + usage.next_checkpoint_bytes + growth_bytes)
 }
 
 #[cfg(test)]
@@ -176,7 +225,7 @@ mod tests {
     #[test]
     fn writes_continue_during_a_collection_but_leave_the_space_of_the_checkpoint_that_ends_it() {
         let collecting = Usage { reserve: Holding::Lent, released_bytes: 1_000, ..on_disk(2_100, 1_000, 1_000) };
-        assert_eq!((grant(&collecting).write_bytes, grant(&collecting).value_file_bytes), (100, 38));
+        assert_eq!((grant(&collecting).write_bytes, grant(&collecting).value_file_bytes), (69, 38));
         assert_eq!(grant(&Usage { released_bytes: 0, ..collecting }).write_bytes, 0);
     }
 
@@ -187,5 +236,44 @@ mod tests {
         assert_eq!(granted(lent), (false, 500));
         assert_eq!(granted(Usage { wal: WalNeed::Urgent, ..lent }), (true, 0));
         assert_eq!(granted(Usage { wal: WalNeed::Urgent, new_checkpoint_bytes: 1_000, ..lent }), (false, 0));
+    }
+
+    #[test]
+    fn the_wal_takes_no_further_segment_until_a_loan_is_back_in_the_reserve() {
+        for reserve in [Holding::Lent, Holding::Recalled] {
+            let usage = Usage { reserve, ..on_disk(10_000, 1_000, 1_000) };
+            assert!(!grant(&usage).may_extend_wal);
+            assert!(grant(&Usage { reserve: Holding::Granted, ..usage }).may_extend_wal);
+        }
+    }
+
+    #[test]
+    fn a_checkpoint_comes_before_a_value_file_and_a_stuck_wal_before_both() {
+        let denied = Usage { denied_file_bytes: Some(300), ..on_disk(3_000, 1_000, 1_000) };
+        assert_eq!(grant(&denied).lent_from_bytes, Some(1_300));
+        assert_eq!(grant(&Usage { frees_segment: true, ..denied }).lent_from_bytes, None);
+        let stuck = |ticks, is_wal_refusing| {
+            let usage = Usage { wal: WalNeed::Urgent, wal_stuck_ticks: Some(ticks), is_wal_refusing, ..denied };
+            grant(&usage).lent_from_bytes
+        };
+        assert_eq!([stuck(9, true), stuck(10, false), stuck(10, true)], [None, Some(2_000), Some(1_000)]);
+    }
+
+    #[test]
+    fn a_segment_that_the_reserve_cannot_replace_stops_writes_but_not_collection() {
+        let usage = Usage { denied_file_bytes: Some(300), ..on_disk(2_500, 1_000, 1_000) };
+        let owing = Usage { wal: WalNeed::Urgent, wal_stuck_ticks: Some(WAL_WAIT_TICKS), ..usage };
+        let grants = grant(&owing);
+        assert_eq!((grants.write_bytes, grants.may_reserve, grants.lent_from_bytes), (0, true, Some(1_300)));
+        let lent = grant(&Usage { reserve: Holding::Lent, ..owing });
+        assert_eq!((lent.may_extend_wal, lent.value_file_bytes), (false, 500));
+        let holding = Usage { wal_stuck_ticks: Some(0), spare_bytes: 2_100, collection_bytes: 200, ..owing };
+        assert_eq!(grant(&holding).write_bytes, 0);
+    }
+
+    #[test]
+    fn values_that_fit_neither_the_disk_nor_the_memory_stop_writes_and_replication() {
+        let grants = grant(&Usage { lacks_memory: true, ..Usage::default() });
+        assert_eq!((grants.write_bytes, grants.may_replicate), (0, false));
     }
 }

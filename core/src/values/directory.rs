@@ -53,6 +53,8 @@ pub(crate) struct Listed {
 /// The value files that exist or are being written, whether or not anything refers to them.
 pub(crate) struct ValueDirectory {
     pub(crate) files: BTreeMap<u64, Listed>,
+    /// The sum of their sizes.
+    listed_bytes: u64,
     /// How much disk space new files may still take.
     pub(crate) granted_bytes: u64,
     last_number: u64,
@@ -72,7 +74,19 @@ impl ValueDirectory {
         };
         let files: BTreeMap<u64, Listed> = listing.files.iter().filter_map(listed).collect();
         let last_number = files.keys().next_back().copied().unwrap_or(0);
-        ValueDirectory { files, granted_bytes: u64::MAX, last_number, reads: BTreeMap::new() }
+        let listed_bytes = files.values().map(|listed| listed.size_bytes).sum();
+        ValueDirectory { files, listed_bytes, granted_bytes: u64::MAX, last_number, reads: BTreeMap::new() }
+    }
+
+    /// Lists a new file.
+    pub(crate) fn add(&mut self, number: u64, listed: Listed) {
+        self.listed_bytes += listed.size_bytes;
+        self.files.insert(number, listed);
+    }
+
+    /// Returns the size that the files have, or will have.
+    pub(crate) fn listed_bytes(&self) -> u64 {
+        self.listed_bytes
     }
 
     /// Takes the keys of a loaded checkpoint's files. Returns those files that are missing or too short.
@@ -110,7 +124,8 @@ impl ValueDirectory {
 
     /// Removes the files that are not `is_needed`. A reader that the driver has opened outlasts that.
     pub(crate) fn remove_unneeded(&mut self, is_needed: impl Fn(u64) -> bool, disk: &mut DiskQueue) {
-        for (number, _) in self.files.extract_if(.., |number, _| !is_needed(*number)) {
+        for (number, listed) in self.files.extract_if(.., |number, _| !is_needed(*number)) {
+            self.listed_bytes -= listed.size_bytes;
             disk.issue(DiskAction::Remove { file: value_file_name(number).into() });
         }
     }

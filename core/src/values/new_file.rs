@@ -95,7 +95,7 @@ impl NewFile {
                 self.records = records.into_iter();
                 self.considered = considered;
                 if self.has_records() {
-                    directory.files.insert(self.number, Listed { size_bytes: bytes.len() as u64, key: Some(self.key) });
+                    directory.add(self.number, Listed { size_bytes: bytes.len() as u64, key: Some(self.key) });
                     self.allocate(bytes, directory, disk);
                 }
             }

@@ -15,6 +15,7 @@ use crate::node::context::NodeContext;
 use crate::node::log::ProposeError;
 use crate::proto::etcdserverpb::AuthChange;
 use crate::state_machine::footprint::{Footprint, Growth, for_each_attached_lease};
+use crate::state_machine::record::FLAT_BYTES;
 use crate::state_machine::{Command, StoreView};
 use crate::types::{LeaseId, LogIndex, Term};
 
@@ -193,7 +194,8 @@ impl InFlight {
 
     /// Returns about how much the entries in flight add to the store.
     pub(crate) fn added_bytes(&self) -> u64 {
-        self.totals.put_bytes.saturating_add_signed(self.totals.kept_bytes)
+        let Totals { puts, put_bytes, kept_bytes, .. } = self.totals;
+        (put_bytes + puts * FLAT_BYTES as u64).saturating_add_signed(kept_bytes)
     }
 
     /// Returns why a write that keeps values may have to wait now.

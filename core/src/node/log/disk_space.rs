@@ -45,15 +45,14 @@ impl Log {
 
     /// Returns whether the store must not grow, or not by a write like the last one that was refused.
     pub(crate) fn lacks_reserve(&self) -> bool {
-        self.grants.write_bytes <= self.refused_write_bytes || self.lacks_memory_and_disk
+        self.grants.write_bytes <= self.refused_write_bytes
     }
 
     /// Returns whether the WAL has space for this proposal, in addition to those that are already batched.
     pub(crate) fn has_space_to_propose(&self, kind: EntryKind, data: &Bytes) -> bool {
         let (proposals, data_bytes) = self.consensus.proposed();
         let bytes = data_bytes + proposals as u64 * ENTRY_OVERHEAD_BYTES + wal_bytes_of(data.len());
-        let may_grow =
-            self.in_flight.added_bytes() + (data.len() as u64) < self.grants.write_bytes && !self.lacks_memory_and_disk;
+        let may_grow = self.in_flight.added_bytes() + (data.len() as u64) < self.grants.write_bytes;
         (may_grow && self.writer.has_space_for(bytes, Claim::Proposal))
             || (self.writer.has_space_for(bytes, Claim::Relief) && is_relief(kind, data))
     }
@@ -73,13 +72,13 @@ impl Log {
                 let bytes = entries.iter().map(|entry| wal_bytes_of(entry.data.len())).sum();
                 let relief = entries.iter().all(|entry| is_relief(entry.kind, &entry.data));
                 let claim = if relief { Claim::Relief } else { Claim::Replication };
-                self.writer.has_space_for(bytes, claim) && (relief || !self.lacks_memory_and_disk)
+                self.writer.has_space_for(bytes, claim) && (relief || self.grants.may_replicate)
             }
         }
     }
 
     fn may_refuse_entries(&self) -> bool {
-        self.writer.lacks_space() || self.lacks_memory_and_disk
+        self.writer.lacks_space() || !self.grants.may_replicate
     }
 
     /// Returns whether writes, or at least large ones, or a snapshot are being rejected for lack of disk space.

@@ -70,6 +70,7 @@ impl Log {
 
     /// Records a peer's report about its disk.
     pub(crate) fn on_disk_space_report(&mut self, ctx: &NodeContext, peers: &Peers, from: NodeId, is_full: bool) {
+        self.pace.on_report(ctx, from, is_full);
         if is_full {
             self.full_peers.reported_at.insert(from, ctx.now);
         } else {
@@ -101,7 +102,7 @@ impl Log {
         voters.iter().filter(has_space).count() >= quorum(voters.len())
     }
 
-    /// Drops expired reports, and updates `blocks_quorum`.
+    /// Drops expired reports, and updates `blocks_quorum` and the pace.
     fn count_full_voters(&mut self, ctx: &NodeContext, peers: &Peers) {
         let (timeout, reports) = (ctx.config.election_timeout, &mut self.full_peers.reported_at);
         reports.retain(|_, at| ctx.now - *at <= timeout);
@@ -114,6 +115,8 @@ impl Log {
         let is_down = |id| knows_peers && !(peers.is_active(id, ctx.now, timeout) && self.consensus.counts(id));
         let has_space = |id: &&NodeId| **id == ctx.config.node_id || !reports.contains_key(id) && !is_down(**id);
         self.full_peers.blocks_quorum = full > 0 && voters.iter().filter(has_space).count() < quorum(voters.len());
+        let (is_full, is_rationed) = (self.full_peers.has_reported, self.grants.write_bytes < u64::MAX);
+        self.pace.update(ctx, &self.consensus, |id| !is_down(id), is_full, is_rationed);
     }
 
     /// Returns whether the full voters that have no uncommitted entry are a quorum. Only then can they elect a leader

@@ -5,6 +5,7 @@
 pub(crate) mod admission;
 pub(crate) mod disk_space;
 pub(crate) mod full_peers;
+mod pace;
 mod priorities;
 mod short_learners;
 mod successors;
@@ -23,6 +24,7 @@ use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::log::admission::{Delay, InFlight};
 use crate::node::log::full_peers::FullPeers;
+use crate::node::log::pace::Pace;
 use crate::node::log::priorities::Priorities;
 use crate::node::log::short_learners::ShortLearners;
 use crate::node::log::successors::Successors;
@@ -88,8 +90,6 @@ pub(crate) struct Log {
     refused_write_bytes: u64,
     /// Whether a checkpoint is about to free space for the value file that is being placed.
     pub(crate) awaits_checkpoint: bool,
-    /// Whether values that should go to disk stay in memory, which is scarce.
-    pub(crate) lacks_memory_and_disk: bool,
     /// The last index at the time when a snapshot did not fit on the disk. The disk counts as full until it changes.
     pub(crate) snapshot_refused_at: Option<LogIndex>,
     /// The last index at the time when the leader's entries did not fit.
@@ -102,6 +102,7 @@ pub(crate) struct Log {
     priorities: Priorities,
     pub(crate) in_flight: InFlight,
     pub(crate) full_peers: FullPeers,
+    pace: Pace,
     short_learners: ShortLearners,
 }
 
@@ -130,7 +131,6 @@ impl Log {
             grants: Grants::default(),
             refused_write_bytes: 0,
             awaits_checkpoint: false,
-            lacks_memory_and_disk: false,
             snapshot_refused_at: None,
             entries_refused_at: None,
             lacked_space: false,
@@ -139,6 +139,7 @@ impl Log {
             priorities: Priorities::default(),
             in_flight: InFlight::default(),
             full_peers: FullPeers::default(),
+            pace: Pace::default(),
             short_learners: ShortLearners::default(),
         }
     }
@@ -179,6 +180,9 @@ impl Log {
         let term = self.consensus.soft_state().term;
         self.in_flight.prune(term, view.applied());
         self.check_space(EntryKind::Normal, &data)?;
+        if self.pace.waits(ctx, &self.consensus) && !disk_space::is_relief(EntryKind::Normal, &data) {
+            return Err(ProposeError::NoSpace);
+        }
         let lag = self.consensus.commit().0 - view.applied().0;
         if lag > ctx.config.apply_lag_max {
             return Err(ProposeError::Busy);

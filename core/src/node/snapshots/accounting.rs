@@ -6,24 +6,21 @@ use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::snapshots::{Snapshots, checkpoint};
-use crate::node::space::{self, Grants, Holding, SPARE_VALUE_FILES, Usage, WalNeed};
+use crate::node::space::{self, Holding, SPARE_VALUE_FILES, Usage, WalNeed};
 use crate::node::store::Store;
 use crate::values::new_file::NewFile;
 use crate::wal::Claim;
-
-/// The WAL borrows the reserve once it has been in urgent need for this many ticks.
-const WAL_WAIT_TICKS: u64 = 10;
 
 impl Snapshots {
     /// Divides the disk's space again, and lends or grows the reserve. Called in every step.
     pub(super) fn account(&mut self, ctx: &NodeContext, log: &mut Log, store: &Store, out: &mut Outputs) {
         let mut usage = self.usage(ctx, log, store);
         let mut grants = space::grant(&usage);
-        grants.may_reserve &= !ctx.is_stopping;
-        if grants.is_tight {
-            self.find_borrowers(&usage, &grants, log, store);
-        } else {
-            self.wal_waits_since = None;
+        self.wal_waits_since = usage.wal_stuck_ticks.map(|ticks| log.ticks - ticks);
+        if grants.lent_from_bytes.is_some_and(|bytes| self.reserve.can_lend(bytes)) {
+            self.reserve.request(0);
+        } else if grants.recalls_loan {
+            self.reserve.recall();
         }
         let mut held_bytes = usage.checkpoint_bytes + usage.written_bytes;
         if self.reserve.is_requested() {
@@ -40,44 +37,15 @@ impl Snapshots {
         log.writer.yield_space(!grants.may_extend_wal);
         log.writer.defer_allocation(has_older && usage.reserve == Holding::Pending && grants.may_reserve);
         log.value_files.granted_bytes = grants.value_file_bytes;
-        log.lacks_memory_and_disk =
-            store.values.is_placement_denied() && self.memory().reaches(MemoryUse::WARNING_PERCENT);
         log.set_grants(grants);
         log.awaits_checkpoint = grants.is_tight && store.values.is_placing() && self.will_free_space(ctx, log, store);
     }
 
-    /// Returns whether no checkpoint or snapshot is being written.
-    fn is_idle(&self) -> bool {
-        !self.checkpoints.is_busy() && self.receiving.is_idle()
-    }
-
-    /// Lends the reserve to the WAL or to value files if they need it, and recalls it once nobody does.
-    fn find_borrowers(&mut self, usage: &Usage, grants: &Grants, log: &Log, store: &Store) {
-        let is_wal_stuck = usage.wal == WalNeed::Urgent && self.is_idle();
-        self.wal_waits_since = is_wal_stuck.then(|| self.wal_waits_since.unwrap_or(log.ticks));
-        // Only a WAL that rejects writes gets the checkpoint's space.
-        let kept_bytes = if log.writer.has_space() { usage.next_checkpoint_bytes } else { 0 };
-        let is_checkpoint_due = self.is_idle() && log.writer.has_segment_before(store.applied().next());
-        let needed_bytes = match self.wal_waits_since {
-            Some(since) => (log.ticks - since >= WAL_WAIT_TICKS).then_some(usage.segment_bytes + kept_bytes),
-            None if usage.wal == WalNeed::Urgent || is_checkpoint_due => None,
-            None => store.values.denied_bytes().map(|bytes| bytes + grants.unlent_bytes),
-        };
-        if needed_bytes.is_some_and(|bytes| self.reserve.can_lend(bytes)) {
-            self.reserve.request(0);
-        } else if usage.wal == WalNeed::Urgent
-            || self.is_idle() && !store.values.is_writing() && !self.reserve.is_going()
-        {
-            self.reserve.recall();
-        }
-    }
-
     /// Returns the size of the member's value files, less what new ones are `missing`.
     fn value_file_bytes(&self, log: &Log, store: &Store, missing: fn(&NewFile) -> Option<u64>) -> u64 {
-        let listed_bytes: u64 = log.value_files.files.values().map(|listed| listed.size_bytes).sum();
         let new_files = store.values.new_files().chain(&self.receiving.placer.file);
         let missing_bytes: u64 = new_files.filter_map(missing).sum();
-        listed_bytes - missing_bytes
+        log.value_files.listed_bytes() - missing_bytes
     }
 
     fn usage(&self, ctx: &NodeContext, log: &Log, store: &Store) -> Usage {
@@ -89,9 +57,15 @@ impl Snapshots {
             || writer.has_older_segment() && writer.has_space_for(0, Claim::Replication) && !writer.waits_for_segment();
         let checkpoint_bytes = self.checkpoints.newest_extent.size_bytes;
         let reserve = self.reserve.holding();
-        // The sum visits all files, and matters only on a tight disk.
         let is_granted = matches!(reserve, Holding::Granted | Holding::Pending);
         let value_file_bytes = if is_granted { 0 } else { self.value_file_bytes(log, store, NewFile::denied_bytes) };
+        let wal = match writer.lacks_space() {
+            false => WalNeed::Met,
+            true if can_continue() => WalNeed::Denied,
+            true => WalNeed::Urgent,
+        };
+        let is_wal_stuck = wal == WalNeed::Urgent && (self.is_idle() || self.wal_waits_since.is_some());
+        let denied_file_bytes = store.values.denied_bytes();
         Usage {
             store_bytes: view.stored_bytes(),
             next_checkpoint_bytes: checkpoint::checkpoint_bytes(store),
@@ -103,12 +77,14 @@ impl Snapshots {
             segment_bytes: ctx.config.wal_segment_bytes,
             reserve,
             spare_bytes: self.reserve.spare_bytes(checkpoint_bytes + written_bytes + value_file_bytes),
-            wal: match log.writer.lacks_space() {
-                false => WalNeed::Met,
-                true if can_continue() => WalNeed::Denied,
-                true => WalNeed::Urgent,
-            },
-            is_file_denied: store.values.denied_bytes().is_some(),
+            wal,
+            wal_stuck_ticks: is_wal_stuck.then(|| self.wal_waits_since.map_or(0, |since| log.ticks - since)),
+            is_wal_refusing: wal == WalNeed::Urgent && !writer.has_space(),
+            frees_segment: denied_file_bytes.is_some() && self.is_idle() && checkpoint::frees_segment(log, store),
+            denied_file_bytes,
+            lacks_memory: store.values.is_placement_denied() && self.memory().reaches(MemoryUse::WARNING_PERCENT),
+            is_busy: !self.is_idle() || store.values.is_writing() || self.reserve.is_going(),
+            is_stopping: ctx.is_stopping,
             is_receiving: !self.receiving.is_idle(),
         }
     }

@@ -172,6 +172,11 @@ pub(super) fn checkpoint_bytes(store: &Store) -> u64 {
     snapshot_bytes(store.state.as_view()) + HEADER_BYTES_MAX
 }
 
+/// Returns whether a checkpoint of the applied state would release a WAL segment.
+pub(super) fn frees_segment(log: &Log, store: &Store) -> bool {
+    log.writer.has_segment_before(store.applied().next())
+}
+
 /// Returns the size of the state in a checkpoint of this member.
 pub(super) fn stored_bytes(state: &StateMachine) -> u64 {
     state.as_view().resident_bytes()
@@ -224,37 +229,40 @@ impl Snapshots {
         self.receiving.placer.file.iter_mut().for_each(|file| file.job_done(id, &mut log.value_files, &mut log.disk));
     }
 
+    /// Returns whether no checkpoint or snapshot is being written.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.checkpoints.is_busy() && self.receiving.is_idle()
+    }
+
+    /// Returns whether only a checkpoint in progress or the reserve's search could delay a new one.
+    fn may_checkpoint(&self, ctx: &NodeContext, log: &Log) -> bool {
+        let has_waited = log.ticks >= self.checkpoints.not_before_tick;
+        has_waited && self.receiving.is_idle() && !ctx.is_stopping && log.writer.has_space_for(0, Claim::Relief)
+    }
+
     /// Returns whether a checkpoint is being written on a tight disk, or is about to begin without a further entry.
     pub(super) fn will_free_space(&self, ctx: &NodeContext, log: &Log, store: &Store) -> bool {
-        let Checkpoints { newest_index, not_before_tick, .. } = self.checkpoints;
-        let may = store.applied() > newest_index
-            && log.ticks >= not_before_tick
-            && self.receiving.is_idle()
-            && !ctx.is_stopping
-            && log.writer.has_space_for(0, Claim::Relief);
-        let frees =
-            || log.writer.has_segment_before(store.applied().next()) || self.is_checkpoint_worthwhile(ctx, log, store);
+        let may = store.applied() > self.checkpoints.newest_index && self.may_checkpoint(ctx, log);
+        let frees = || frees_segment(log, store) || self.is_checkpoint_worthwhile(ctx, log, store);
         self.checkpoints.writing.is_some() || may && frees()
     }
 
     fn checkpoint_is_due(&self, ctx: &NodeContext, log: &Log, store: &Store) -> bool {
-        let Checkpoints { newest_index, state_bytes, applied_bytes, not_before_tick, frees_files, .. } =
-            self.checkpoints;
+        let Checkpoints { newest_index, state_bytes, applied_bytes, frees_files, .. } = self.checkpoints;
         let since = store.applied().0 - newest_index.0;
         // A new cluster version needs a checkpoint: an older binary rejects its format, but would skip unknown entries.
         let raised = store.state.as_view().version() > self.checkpoints.version;
-        let is_free = !self.checkpoints.is_busy() && self.receiving.is_idle();
-        let may = is_free && !ctx.is_stopping && !(self.reserve.is_unsettled() && log.grants.may_reserve);
+        let may = !self.checkpoints.is_busy() && !(self.reserve.is_unsettled() && log.grants.may_reserve);
         let long = since >= ctx.config.checkpoint_entries.max(1) || applied_bytes >= ctx.config.log_bytes_max;
         let growth_bytes = state_bytes / 100 * ctx.config.checkpoint_growth_percent;
         let is_turn = |excess_bytes| excess_bytes >= growth_bytes / 100 * stagger_percent(ctx, store);
         let grown = long && applied_bytes.checked_sub(growth_bytes).is_some_and(is_turn);
-        let frees_segment = log.grants.is_tight && log.writer.has_segment_before(store.applied().next());
+        let frees_segment = log.grants.is_tight && frees_segment(log, store);
         // The state may have grown since the tick that set `frees_files`.
         let frees_space = || may && frees_files && self.is_checkpoint_worthwhile(ctx, log, store);
         let wanted = raised || grown || since > 0 && (frees_segment || frees_space());
         let rewrites = self.checkpoints.rewrite_at(log).is_some_and(|index| index <= store.applied());
-        may && (wanted || rewrites) && log.ticks >= not_before_tick && log.writer.has_space_for(0, Claim::Relief)
+        may && (wanted || rewrites) && self.may_checkpoint(ctx, log)
     }
 
     /// Handles a completed disk operation that is not the WAL's: one for the reserve, a checkpoint or an incoming

@@ -74,7 +74,7 @@ impl Reserve {
         match self {
             Reserve { loan: Some(Loan { is_recalled: true, .. }), .. } => Holding::Recalled,
             Reserve { loan: Some(_), .. } => Holding::Lent,
-            Reserve { is_denied: true, .. } => Holding::Denied,
+            Reserve { is_denied: true, .. } | Reserve { refused_bytes: Some(_), .. } => Holding::Denied,
             Reserve { bytes: 0, .. } => Holding::Pending,
             Reserve { .. } => Holding::Granted,
         }

@@ -1,10 +1,13 @@
 //! Drills of disks that a member's own data fills (contract, section 7).
 
 // `full_disk` requires: 7 Disk space is reserved
+// `lagging_voter` requires: 7 Disk space is reserved
 // `returned_space` requires: 7 Disk space is reserved
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use detcd_core::DiskAction;
+use detcd_core::api::Status;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth};
 use etcd_client::{Client, CompactionOptions, GetOptions, Txn, TxnOp};
@@ -12,7 +15,7 @@ use etcd_client::{Client, CompactionOptions, GetOptions, Txn, TxnOp};
 use super::cluster::{Members, check_equal, machines};
 use crate::drills::messages::noise;
 use crate::drills::{Drill, DrillResult};
-use crate::host::world::{MS, SECOND, sleep};
+use crate::host::world::{MS, SECOND, sleep, within};
 
 const VALUE_BYTES: usize = 2 << 10;
 const KEYS_PER_WRITE: u64 = 8;
@@ -123,7 +126,7 @@ impl Members {
 }
 
 /// Whenever its own data has filled its disk, a cluster takes writes again after it has deleted a tenth of that data,
-/// which lies in all its files. A restart on the full disk changes nothing about that.
+/// which lies in all its files. Neither a restart nor `Defragment` changes that, nor does a slower member.
 pub(super) async fn full_disk(drill: &Drill) -> DrillResult {
     let all: [MachineId; 3] = machines();
     for (count, others) in [(1, ""), (1, VALUE_FILES), (3, ""), (3, VALUE_FILES)] {
@@ -133,12 +136,18 @@ pub(super) async fn full_disk(drill: &Drill) -> DrillResult {
         let flags = members.start_all(&all[..count], others).await?;
         let mut writer = Writer::new(&members, all[0]).await?;
         ensure!(writer.write(1_000).await < 1_000, "a disk takes more than its size");
-        for round in 0..3 {
-            if round == 1 {
+        for round in 0..4 {
+            if round % 2 == 1 {
                 members.start(all[0], &flags).await?;
                 writer.client = members.client(all[0]).await?;
             }
+            let slowness = 1 + below(nth(draw, 10 + round), 40);
+            members.world.lock().machines[all[2]].volume.drive.slow_down(slowness, u64::MAX / 2);
             let deleted = writer.delete(1, nth(draw, round)).await?;
+            if round == 2 {
+                // It fails if its rotation of the WAL finds no space.
+                drop(writer.client.defragment().await);
+            }
             let written = writer.write(1_000).await;
             ensure!(
                 2 * (written + KEYS_PER_WRITE) > deleted,
@@ -148,6 +157,34 @@ pub(super) async fn full_disk(drill: &Drill) -> DrillResult {
         }
         for machine in &all[..count] {
             writer.check(&members, *machine).await?;
+        }
+    }
+    Ok(())
+}
+
+/// After the disks were full, a leader does not outrun a voter that frees its space later, but waits only for so long.
+pub(super) async fn lagging_voter(drill: &Drill) -> DrillResult {
+    for (stall, is_awaited) in [(10 * SECOND, true), (100 * SECOND, false)] {
+        let members = Members::new(drill);
+        let all: [MachineId; 3] = machines();
+        all.iter().for_each(|machine| members.resize_disk(*machine, 3 << 19));
+        members.start_all(&all, "--snapshot-count=5 --snapshot-catchup-entries=12").await?;
+        let mut writer = Writer::new(&members, all[0]).await?;
+        writer.write(1_000).await;
+        let lagging = if members.leads(all[1]) { all[2] } else { all[1] };
+        let stall_end = members.world.now() + stall;
+        members.world.lock().machines[lagging].volume.drive.stall(stall_end);
+        let deleted = writer.delete(9, drill.draw).await?;
+        let mut written = 0;
+        while written < deleted / 4 * 3 {
+            written += writer.write(KEYS_PER_WRITE).await;
+            ensure!(members.world.now() < stall_end + 10 * SECOND, "only {written} keys follow {deleted} deletions");
+        }
+        if is_awaited {
+            writer.check(&members, lagging).await?;
+            check_equal("the snapshots", members.logged("sending database snapshot"), Vec::new())?;
+        } else {
+            ensure!(members.world.now() < stall_end, "a leader waits for a hung voter without end");
         }
     }
     Ok(())
@@ -200,7 +237,7 @@ pub(super) async fn returned_space(drill: &Drill) -> DrillResult {
     Ok(())
 }
 
-/// A backup outlasts the removal of more value files than its member may open.
+/// A backup outlasts the removal of more value files than its member may open. `Defragment` waits for those files.
 pub(super) async fn slow_backup(drill: &Drill) -> DrillResult {
     const FILES_MAX: usize = 128;
     let members = Members::new(drill);
@@ -220,11 +257,44 @@ pub(super) async fn slow_backup(drill: &Drill) -> DrillResult {
     check_equal("the keys that are written meanwhile", writer.write(80).await, 80)?;
     ensure!(members.exit(first).is_none(), "a member exits during a backup: {:?}", members.exit(first));
     let parked = count(".val.tmp");
+    ensure!(within(5 * SECOND, writer.client.defragment()).await.is_none(), "Defragment leaves a backup's files");
     while let Some(piece) = backup.message().await? {
         received_bytes += piece.blob().len();
     }
     ensure!(received_bytes > store_bytes, "a backup of {store_bytes} bytes ends after {received_bytes}");
     ensure!(parked > FILES_MAX, "the backup has needed only {parked} files");
-    sleep(SECOND).await;
+    writer.client.defragment().await?;
     check_equal("the files that are left of a backup", count(".val.tmp"), 0)
+}
+
+/// A long list that meets a damaged value fails with an error that clients repeat. The next one names the key.
+pub(super) async fn damaged_list(drill: &Drill) -> DrillResult {
+    let members = Members::new(drill);
+    let [only] = machines();
+    members.start_all(&[only], VALUE_FILES).await?;
+    let mut writer = Writer::new(&members, only).await?;
+    writer.write(400).await;
+    let start = noise(300, VALUE_BYTES).slice(..16);
+    let damage = || {
+        let disk = &mut members.world.lock().machines[only].volume.drive.disk;
+        let (file, offset) = disk.listing().files.into_iter().find_map(|(name, size_bytes)| {
+            let offset = disk.peek(&name, 0, size_bytes).windows(start.len()).position(|bytes| bytes == start)?;
+            name.ends_with(".val").then_some((name, offset as u64))
+        })?;
+        disk.perform(DiskAction::Append { file: file.as_str().into(), offset, bytes: vec![0; 16].into() }).ok()
+    };
+    sleep(SECOND).await;
+    ensure!(damage().is_some(), "the value is in no file");
+    let mut errors = Vec::new();
+    for _ in 0..2 {
+        let list = writer.client.get("k", Some(GetOptions::new().with_prefix())).await;
+        let Err(etcd_client::Error::GRpcStatus(status)) = list else { return check_equal("a list fails", false, true) };
+        let names_key =
+            status.message().starts_with(Status::ValueUnreadable.message()) && status.message().contains(&key(300));
+        errors.push((status.code() as i32, names_key));
+        sleep(200 * MS).await;
+    }
+    // The first is a reset of the stream, because most libraries ignore a status that interrupts a message.
+    let unavailable = Status::ValueUnreadable.code() as i32;
+    check_equal("the codes, and whether they name the key", errors, vec![(unavailable, false), (unavailable, true)])
 }

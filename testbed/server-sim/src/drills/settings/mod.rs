@@ -61,4 +61,6 @@ pub(super) const DRILLS: &[(&str, Body)] = drills![
     disks::tight_snapshot,
     disks::returned_space,
     disks::slow_backup,
+    disks::lagging_voter,
+    disks::damaged_list,
 ];
