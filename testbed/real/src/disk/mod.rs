@@ -238,3 +238,31 @@ impl Disk {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_file_frees_its_space_once_when_it_is_closed() {
+        if let Some(why) = obstacle() {
+            return eprintln!("SKIPPED: this test needs {NEEDS}: {why}");
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let mount = Mount::new(&folder.path().join("data")).unwrap();
+        let path = folder.path().join("data/file");
+        std::fs::write(&path, [1; 1 << 16]).unwrap();
+        let file = std::fs::File::options().write(true).open(&path).unwrap();
+        mount.disk.lock().freed_bytes = Some(0);
+        let freed_bytes = || mount.disk.lock().freed_bytes.unwrap();
+        std::fs::remove_file(&path).unwrap();
+        assert_eq!(freed_bytes(), 0);
+        file.set_len(1 << 14).unwrap();
+        assert_eq!(freed_bytes(), 3 << 14);
+        drop(file);
+        while freed_bytes() == 3 << 14 {
+            std::thread::yield_now();
+        }
+        assert_eq!(freed_bytes(), 1 << 16);
+    }
+}

@@ -286,3 +286,13 @@ fn undelete_replaces_a_damaged_value_from_the_archive_and_no_other() {
     assert!(is_done && said.contains("from the archive") && said.contains("wrote 1 "), "{said}");
     assert!(lists_all(&cluster, 0));
 }
+
+#[test]
+fn a_metric_says_that_value_files_have_paused_the_recorder() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let flags = vec![NO_BUDGET.into(), format!("--record={}", folder.path().join("recording").display())];
+    let cluster = Cluster::start(&ClusterOptions { program: launch::detcd(), members: 1, flags }).expect("it starts");
+    assert_eq!(metric(&cluster, 0, "detcd_recorder_is_paused", &[]), 0.0);
+    let cluster = write_values(cluster);
+    wait_for("the metric", || metric(&cluster, 0, "detcd_recorder_is_paused", &[]) == 1.0);
+}
