@@ -90,6 +90,8 @@ pub(crate) struct Log {
     refused_write_bytes: u64,
     /// Whether a checkpoint is about to free space for the value file that is being placed.
     pub(crate) awaits_checkpoint: bool,
+    /// Whether apply must wait until a checkpoint has let go of the values that have moved to disk.
+    pub(crate) checkpoint_pins_memory: bool,
     /// The last index at the time when a snapshot did not fit on the disk. The disk counts as full until it changes.
     pub(crate) snapshot_refused_at: Option<LogIndex>,
     /// The last index at the time when the leader's entries did not fit.
@@ -131,6 +133,7 @@ impl Log {
             grants: Grants::default(),
             refused_write_bytes: 0,
             awaits_checkpoint: false,
+            checkpoint_pins_memory: false,
             snapshot_refused_at: None,
             entries_refused_at: None,
             lacked_space: false,

@@ -23,6 +23,10 @@ use crate::state_machine::{StateMachine, StoreView};
 use crate::types::{DiskOp, JobId, LogIndex, WriteId};
 use crate::wal::Claim;
 
+/// Apply waits for a checkpoint that pins this share of the memory limit, once the member uses the second share.
+const PINNED_PERCENT: u64 = 10;
+const PINNING_USED_PERCENT: u64 = 70;
+
 /// The size that an entry counts for in addition to its data. It equals the overhead of an MVCC record.
 const ENTRY_FLAT_BYTES: u64 = 64;
 
@@ -114,6 +118,15 @@ impl Checkpoints {
         (self.state_bytes, self.applied_bytes) = (stored_bytes(state), 0);
         self.version = state.as_view().version();
         self.frees_files = false;
+    }
+
+    /// Returns whether the checkpoint in progress keeps too many values in memory that have since moved to disk. Each
+    /// further write would move another, and so take memory, although the store stays within its budget.
+    fn pins_memory(&self, store: &Store, memory: MemoryUse) -> bool {
+        let pinned_bytes = |it: &Writing| it.view.store.mvcc.history.unplaced_bytes().min(self.applied_bytes);
+        store.state.as_view().has_value_files()
+            && memory.reaches(PINNING_USED_PERCENT)
+            && self.writing.as_ref().is_some_and(|it| pinned_bytes(it) >= memory.share_bytes(PINNED_PERCENT))
     }
 
     /// Returns whether one of the checkpoints that [`Checkpoints::kept`] returns names this value file.
@@ -211,6 +224,7 @@ impl Snapshots {
         }
         self.account(ctx, log, store, out);
         let is_memory_scarce = self.memory().reaches(MemoryUse::WARNING_PERCENT);
+        log.checkpoint_pins_memory = self.checkpoints.pins_memory(store, self.memory());
         let Some(writing) = &mut self.checkpoints.writing else { return };
         if writing.file.is_idle() {
             writing.view = writing.file.view().expect("an idle file has its writer").clone();

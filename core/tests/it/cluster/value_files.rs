@@ -8,7 +8,7 @@ use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::seed::draw_below;
 use detcd_core::testing::cluster::Cluster;
 use detcd_core::types::StreamId;
-use detcd_core::{Effect, Input, Mark, NodeConfig, Note, StreamOp};
+use detcd_core::{Effect, Input, Mark, MemoryUse, NodeConfig, Note, StreamOp};
 
 use crate::cluster::put;
 
@@ -141,6 +141,35 @@ fn a_member_whose_apply_waits_for_a_value_is_stranded() {
     assert!(has_succeeded(Some(cluster.ask(leader, compare_value()))));
     cluster.run_ms(4_000);
     assert_eq!(cluster.ask(follower, put("k", "v")), Err(Status::NotForwarded));
+}
+
+/// Returns how many puts are applied during a slow checkpoint that begins with a whole budget of values in memory.
+fn puts_during_checkpoint(used_percent: u64) -> u64 {
+    let (mut cluster, _) = started(1, |config| {
+        config.value_budget_bytes = Some(KEYS * 1_400);
+        config.checkpoint_entries = KEYS;
+        config.checkpoint_chunk_bytes = 100;
+        config.log_bytes_max = u64::MAX / 8;
+    });
+    cluster.input(0, Input::Memory(MemoryUse { used_bytes: used_percent * 4_000, limit_bytes: 400_000 }));
+    write(&mut cluster, 0, 0..KEYS - 10);
+    let checkpoints = cluster.marks(0, Mark::CheckpointDurable);
+    cluster.held[0] = true;
+    let is_answered = |number: &u64| {
+        let call = cluster.call(0, put(&format!("k{number}"), &value(*number)));
+        while cluster.answers.remove(&call).is_none() {
+            cluster.release(0, cluster.withheld[0].len().min(1));
+            cluster.run_ms(1);
+        }
+        cluster.marks(0, Mark::CheckpointDurable) == checkpoints
+    };
+    (KEYS..3 * KEYS).take_while(is_answered).count() as u64
+}
+
+#[test]
+fn writes_wait_for_a_checkpoint_that_keeps_moved_values_in_a_filling_memory() {
+    let (with_room, without) = (puts_during_checkpoint(60), puts_during_checkpoint(75));
+    assert!(without < 50 && with_room > 2 * without, "{with_room} and {without} puts");
 }
 
 #[test]

@@ -126,6 +126,7 @@ impl Store {
     /// Continues all work on value files. Called in every step, after apply.
     pub(crate) fn advance_values(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         if !self.state.as_view().has_value_files()
+            && !self.values.is_behind
             && self.values.placer.file.is_none()
             && self.values.collection.is_idle()
             && !self.values.repair.has_found()
@@ -149,7 +150,7 @@ impl Store {
         let budget_bytes = ctx.config.value_budget_bytes.filter(|bytes| store.size().memory_bytes() <= *bytes);
         let backlog_bytes_max = budget_bytes.unwrap_or(0) / BACKLOG_PARTS + 2 * ctx.config.value_file_bytes;
         let was_behind = *is_behind;
-        *is_behind = is_progressing && unplaced_bytes - least_bytes > backlog_bytes_max;
+        *is_behind = is_progressing && unplaced_bytes - least_bytes > backlog_bytes_max || log.checkpoint_pins_memory;
         if *is_behind && !was_behind {
             out.mark(Mark::ApplyWaitsForValueFile);
         }
