@@ -203,7 +203,7 @@ section_fidelity() {
     python3 -B tests/procedures/fidelity.py target/debug/detcd-sim target/release/detcd
 }
 
-# What real clients see of a killed leader, beside etcd, and of a stranded member. FAILOVER_KILLS is 10 by default.
+# What real clients see of a killed leader and of a stranded member, beside etcd. FAILOVER_KILLS is 10 by default.
 section_failover() {
     needs_etcd
     needs_conda kubernetes-server=1.34.3
@@ -211,8 +211,24 @@ section_failover() {
     cargo build --locked --release --bin detcd
     etcd_go build -o "$PWD/target/ci/etcd/probe" ./probe
     mvn --quiet --batch-mode --file tests/clients/java package
-    python3 -B tests/procedures/failover.py target/release/detcd target/ci/etcd/{etcd,probe} target/clients/java \
-        target/ci/kubernetes-server/bin "${FAILOVER_KILLS:-10}"
+    python3 -m venv target/ci/pip
+    local version
+    for version in 4.0.5 5.0.0; do
+        target/ci/pip/bin/pip install --quiet --upgrade --target "target/ci/patroni/Patroni $version" \
+            "patroni[etcd3,psycopg3]==$version"
+    done
+    python3 -B tests/procedures/failover.py target/release/detcd target/ci/etcd/{etcd,probe} "${FAILOVER_KILLS:-10}"
+    python3 -B tests/procedures/stranding.py target/release/detcd target/ci/etcd/{etcd,probe} target/clients/java \
+        target/ci/kubernetes-server/bin target/ci/patroni/*
+}
+
+# One member and three fill file systems of 1 GiB again and again. It needs 5 GiB of memory.
+section_disks() {
+    cargo build --locked --release --bin detcd
+    local members
+    for members in 1 3; do
+        as_root "$(command -v python3)" -B tests/procedures/full_disks.py target/release/detcd "$members"
+    done
 }
 
 # Spans and metrics beside etcd's, profiles under load, and the parts of the memory against real leaks.

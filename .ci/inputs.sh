@@ -15,7 +15,7 @@ inputs_of() {
         mixed) pathspecs=("${simulator[@]}" testbed/mixed clippy.toml rustfmt.toml) ;;
         zoo | servers | real | power | differential | formats | shapes | speed | upgrade | libraries | services | \
             archives | integrations | console | fuzz | docs | fidelity | incidents | pages | diagnosis | peaks | \
-            conformance | old_etcd | failover | standby)
+            conformance | old_etcd | failover | disks | standby)
             pathspecs=("${programs[@]}")
             ;;
         alerts | api | arm64 | macos | madsim | types) pathspecs=("${programs[@]}" packaging clippy.toml) ;;
