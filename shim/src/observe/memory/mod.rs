@@ -37,6 +37,10 @@ const TLS_BYTES: u64 = 9_000;
 /// How long freed memory may stay with the allocator. By itself mimalloc keeps it for seconds, or for good in an idle
 /// member, and the alarm would count it.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+/// From this share of the limit on, it is also purged whenever the use has grown by the second share. A fast load frees
+/// a quarter of a small limit within one interval, and the node must not act on that.
+const EAGER_PURGE_PERCENT: u64 = 65;
+const PURGED_GROWTH_PERCENT: u64 = 2;
 
 /// Shrinks the memory that neither deletion nor compaction frees, so that it cannot keep the alarm active under a small
 /// limit. Returns the budgets.
@@ -65,16 +69,22 @@ pub async fn monitor(
     };
     let (mut probe, host) = (Probe::default(), calls.host());
     let (mut memory, mut next_warning) = (MemoryUse { used_bytes: 0, limit_bytes: 0 }, Instant::default());
-    let mut next_purge = Instant::default();
+    let (mut next_purge, mut purged_bytes) = (Instant::default(), 0);
+    // If a file cannot be read for lack of descriptors, keep the last measurement instead of concluding that there is
+    // no limit.
+    let mut measure = |last: MemoryUse| {
+        lacks_descriptors.store(false, Relaxed);
+        probe.measure(&read, flag).filter(|_| !lacks_descriptors.load(Relaxed)).unwrap_or(last)
+    };
     while calls.status().phase.takes_part() {
-        if host.now() >= next_purge {
+        memory = measure(memory);
+        let has_grown = memory.used_bytes >= purged_bytes + memory.share_bytes(PURGED_GROWTH_PERCENT);
+        if host.now() >= next_purge || has_grown && memory.reaches(EAGER_PURGE_PERCENT) {
             next_purge = host.now() + PURGE_INTERVAL;
             host.release_free_memory();
+            memory = measure(memory);
+            purged_bytes = memory.used_bytes;
         }
-        // If a file cannot be read for lack of descriptors, keep the last measurement instead of concluding that there
-        // is no limit.
-        lacks_descriptors.store(false, Relaxed);
-        memory = probe.measure(&read, flag).filter(|_| !lacks_descriptors.load(Relaxed)).unwrap_or(memory);
         host.blocked().await;
         calls.enqueue(Input::Memory(memory));
         let watchers = calls.published().watchers() as u64 * WATCHER_BYTES + calls.streams_open() as u64 * STREAM_BYTES;
