@@ -142,7 +142,8 @@ impl Backlog {
         }
     }
 
-    /// Returns the oldest revision that is held, if the responses are long and none was taken since the last call.
+    /// Returns the oldest revision that is held, if no response was taken since the last call, and they are long or
+    /// have values on disk.
     fn stalled_at(&self) -> Option<Revision> {
         let mut held = self.lock();
         let Held { source, long, unread, has_progressed } = held.as_mut()?;
@@ -156,6 +157,8 @@ impl Backlog {
         let waiting = source.waiting();
         let is_long = || waiting.iter().map(Message::encoded_len).sum::<usize>() > WHOLE_PIECES_MAX * self.piece_bytes;
         let oldest_waiting = || Some(waiting.iter().find_map(|message| message.events().first())?.revision());
-        long.as_ref().map(|(revision, _)| *revision).or_else(|| oldest_waiting().filter(|_| is_long()))
+        long.as_ref()
+            .map(|(revision, _)| *revision)
+            .or_else(|| oldest_waiting().filter(|_| is_long() || waiting.iter().any(reads_disk)))
     }
 }

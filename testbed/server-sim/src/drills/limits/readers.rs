@@ -123,8 +123,21 @@ impl Reader {
 
     /// Reads the rest, which must be complete unless the member `has_released` it.
     async fn check(self, has_released: bool) -> DrillResult {
+        let method = self.method;
+        let end = self.read_on().await;
+        let is_expected = match method {
+            _ if !has_released => end == End::Ok,
+            WATCH => end.has_code(Code::Unavailable),
+            _ => end.is(Status::Compacted),
+        };
+        let expected = if has_released { "too long" } else { "an allowed time" };
+        retry_unless!(is_expected, "{} ends with {end:?} after a stall of {expected}", method.0);
+        Ok(())
+    }
+
+    async fn read_on(self) -> End {
         let (mut call, mut events) = (self.stalled.resume(), 0);
-        let end = loop {
+        loop {
             if self.method != WATCH {
                 break call.rest().await.1;
             }
@@ -135,15 +148,7 @@ impl Reader {
             if events == self.events {
                 break End::Ok;
             }
-        };
-        let is_expected = match self.method {
-            _ if !has_released => end == End::Ok,
-            WATCH => end.has_code(Code::Unavailable),
-            _ => end.is(Status::Compacted),
-        };
-        let expected = if has_released { "too long" } else { "an allowed time" };
-        retry_unless!(is_expected, "{} ends with {end:?} after a stall of {expected}", self.method.0);
-        Ok(())
+        }
     }
 }
 
@@ -164,6 +169,7 @@ async fn stall_readers(drill: &Drill, stall_max: Nanos, compacts: bool) -> Drill
         (drill.fill(VALUE_BYTES).await?, drill.slow_session(Protocol::Grpc, WINDOW_BYTES).await?);
     let few = (WATCH_PIECES_MAX * drill.world.settings.response_piece_bytes / (VALUE_BYTES + 200)).max(1);
     let modest = Reader::watch(drill, &session, &revisions[KEYS - few..]).await?;
+    let has_value_files = drill.view().has_value_files();
     let late = Reader::of_each_kind(drill, &session, &revisions).await?;
     let began = drill.world.now();
     let early = Reader::of_each_kind(drill, &session, &revisions).await?;
@@ -179,5 +185,9 @@ async fn stall_readers(drill: &Drill, stall_max: Nanos, compacts: bool) -> Drill
         join_all(late.into_iter().map(|reader| reader.check(compacts))).await.into_iter().collect::<DrillResult>()
     };
     tokio::try_join!(biased; early, late)?;
-    modest.check(false).await
+    // Even a few events are released if they keep a value file on the disk.
+    let end = modest.read_on().await;
+    let is_released = compacts && has_value_files && end.has_code(Code::Unavailable);
+    retry_unless!(end == End::Ok || is_released, "a watch with few unread events ends with {end:?}");
+    Ok(())
 }
