@@ -115,8 +115,8 @@ impl Log {
         let is_down = |id| knows_peers && !(peers.is_active(id, ctx.now, timeout) && self.consensus.counts(id));
         let has_space = |id: &&NodeId| **id == ctx.config.node_id || !reports.contains_key(id) && !is_down(**id);
         self.full_peers.blocks_quorum = full > 0 && voters.iter().filter(has_space).count() < quorum(voters.len());
-        let (is_full, is_rationed) = (self.full_peers.has_reported, self.grants.write_bytes < u64::MAX);
-        self.pace.update(ctx, &self.consensus, |id| !is_down(id), is_full, is_rationed);
+        let is_rationed = self.grants.write_bytes < u64::MAX;
+        self.pace.update(ctx, &self.consensus, |id| !is_down(id), self.full_peers.has_reported, is_rationed);
     }
 
     /// Returns whether the full voters that have no uncommitted entry are a quorum. Only then can they elect a leader

@@ -69,7 +69,8 @@ pub async fn monitor(
     };
     let (mut probe, host) = (Probe::default(), calls.host());
     let (mut memory, mut next_warning) = (MemoryUse { used_bytes: 0, limit_bytes: 0 }, Instant::default());
-    let (mut next_purge, mut purged_bytes) = (Instant::default(), 0);
+    let mut next_purge = Instant::default();
+    let mut purged_bytes = 0;
     // If a file cannot be read for lack of descriptors, keep the last measurement instead of concluding that there is
     // no limit.
     let mut measure = |last: MemoryUse| {
