@@ -187,10 +187,9 @@ impl Calls {
         }
     }
 
-    /// Waits until the member is stranded, or until it is not. A node that has exited is not.
+    /// Waits until the member is stranded, or until it is not.
     pub(crate) async fn stranded_is(&self, wanted: bool) {
-        let has_exited = self.published.status().wait_for(|status| status.is_stranded == wanted).await.is_err();
-        if has_exited && wanted {
+        if self.published.status().wait_for(|status| status.is_stranded == wanted).await.is_err() {
             std::future::pending().await
         }
     }

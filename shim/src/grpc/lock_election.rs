@@ -55,10 +55,11 @@ impl Services {
     async fn call_traced(&self, metadata: &CallMetadata, request: Request) -> Result<Response, Status> {
         let span = metadata.trace.as_ref().and_then(|call| call.request(&request));
         let began = self.calls.host().now();
+        let bytes = usize::try_from(request.cost_bytes()).unwrap_or(0);
         let result = loop {
             match self.call(metadata, request.clone()).await {
                 // No library repeats the call of a conversation.
-                Err(why) if self.outlasts_stranding(metadata, Library::Other, why, began).await => {}
+                Err(why) if self.outlasts_stranding(metadata, Library::Other, why, began, bytes).await => {}
                 result => break result,
             }
         };

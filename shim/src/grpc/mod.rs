@@ -82,6 +82,8 @@ pub struct Services {
     backups_free: Arc<Semaphore>,
     unauthenticated_streams_free: Arc<Semaphore>,
     keepalive_streams_free: Arc<Semaphore>,
+    /// The memory for the requests that a stranded member holds.
+    held_bytes_free: Semaphore,
     /// Set by the [`Routes`] that serve these services.
     stats: OnceLock<Arc<call_stats::CallStats>>,
     /// Set if the console is enabled, or once `detcd top` has asked.
@@ -167,6 +169,7 @@ impl Services {
         let unauthenticated_streams_free = Arc::new(Semaphore::new(watch::UNAUTHENTICATED_STREAMS_MAX));
         Arc::new(Services {
             keepalive_streams_free: Arc::new(Semaphore::new(calls.budgets.watch_streams)),
+            held_bytes_free: Semaphore::new(calls.budgets.queue_bytes.min(Semaphore::MAX_PERMITS)),
             stalled_ranges: producer::Stalled::new(calls.host(), producer::RANGE_EVICTABLE_AFTER),
             stalled_backups: producer::Stalled::new(calls.host(), producer::STALL_TIMEOUT),
             calls,

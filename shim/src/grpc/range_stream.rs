@@ -43,7 +43,8 @@ impl Services {
         let chunks = loop {
             match self.stalled_ranges.admit(open).await {
                 // No library repeats this call.
-                Err(why) if self.outlasts_stranding(&metadata, Library::Other, why, began).await => {}
+                Err(why) if self.outlasts_stranding(&metadata, Library::Other, why, began, request.key.len()).await => {
+                }
                 result => break result,
             }
         };

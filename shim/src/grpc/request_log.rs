@@ -143,7 +143,8 @@ impl Observed<'_> {
     /// Returns whether a stranded member has refused the request, and has recovered while it was held.
     pub(super) async fn is_worth_repeating(&self, why: Status) -> bool {
         // Boxed, so that the future of a get stays small.
-        Box::pin(self.services.outlasts_stranding(self.metadata, self.metadata.library, why, self.began)).await
+        let Observed { services, metadata, began, message, .. } = self;
+        Box::pin(services.outlasts_stranding(metadata, metadata.library, why, *began, message.len())).await
     }
 
     /// Records the result of the request, and returns it.

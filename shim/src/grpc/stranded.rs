@@ -19,6 +19,9 @@ const BRIEF_HOLD: Duration = Duration::from_millis(50);
 /// parts of the time until its deadline, and its 100 attempts last until then.
 const DEADLINE_PARTS: u32 = 32;
 
+/// The memory that a held call is charged beside its request.
+const CALL_BYTES: usize = 1 << 10;
+
 /// A client's library, as far as it decides what the client repeats.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Library {
@@ -45,20 +48,23 @@ impl Library {
 }
 
 impl Services {
-    /// Holds a request that began at `began` and has failed with `why`, if a stranded member has refused it. Returns
-    /// true if the member has recovered in time, so that the request should be submitted again. `library` repeats the
-    /// request otherwise.
+    /// Holds a request of `bytes` that began at `began` and has failed with `why`, if a stranded member has refused it
+    /// and has the memory. Returns true if the member has recovered in time, so that the request should be submitted
+    /// again. `library` repeats the request otherwise.
     pub(super) async fn outlasts_stranding(
         &self,
         metadata: &CallMetadata,
         library: Library,
         why: Status,
         began: Instant,
+        bytes: usize,
     ) -> bool {
         let is_read = why == Status::Stranded;
         if !(is_read || why == Status::NotForwarded) || !self.calls.status().is_stranded {
             return false;
         }
+        let bytes = u32::try_from(CALL_BYTES + bytes).unwrap_or(u32::MAX);
+        let Ok(_memory) = self.held_bytes_free.try_acquire_many(bytes) else { return false };
         // On etcd, a read may wait for the ReadIndex round of others, and then for its own.
         let timeout = self.calls.timeout() * if is_read { 2 } else { 1 };
         let time_left = timeout.saturating_sub(self.calls.host().now().since(began));
@@ -69,6 +75,7 @@ impl Services {
         };
         tokio::select! {
             biased;
+            () = self.stops() => false,
             () = self.disconnects(metadata) => false,
             has_recovered = self.recovers_within(hold.min(time_left)) => has_recovered,
         }
