@@ -1,9 +1,9 @@
 //! Keeps members with disks of about the same size together, when their own data has filled those disks.
 //!
-//! After a deletion, they free their space at different speeds. If a quorum filled its space again before the last voter
-//! had freed its own, that voter would be left without space for a collection, or would need a snapshot that does not
-//! fit. So a leader whose own disk has lately been short of space rejects puts while such a voter is full or lags. A
-//! leader with enough space waits for nobody.
+//! After a deletion, they free their space at different speeds. If a quorum filled its space again before the last
+//! voter had freed its own, that voter would be left without space for a collection, or would need a snapshot that does
+//! not fit. So a leader whose own disk has lately been short of space rejects puts while such a voter is full or lags.
+//! A leader with enough space waits for nobody.
 
 use std::collections::BTreeMap;
 

@@ -168,8 +168,8 @@ fn puts_during_checkpoint(used_percent: u64) -> u64 {
 
 #[test]
 fn writes_wait_for_a_checkpoint_that_keeps_moved_values_in_a_filling_memory() {
-    let [with_room, without] = [60, 75].map(puts_during_checkpoint);
-    assert!(without < 50 && with_room > 2 * without, "{with_room} and {without} puts");
+    let [unpaused, paused] = [60, 75].map(puts_during_checkpoint);
+    assert!(paused < 50 && unpaused > 2 * paused, "{unpaused} and {paused} puts");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Drills of disks that a member's own data fills (contract, section 7).
 
-// `full_disk` requires: 7 Disk space is reserved
+// `filled_disks` requires: 7 Disk space is reserved
 // `lagging_voter` requires: 7 Disk space is reserved
 // `returned_space` requires: 7 Disk space is reserved
 
@@ -127,7 +127,7 @@ impl Members {
 
 /// Whenever its own data has filled its disk, a cluster takes writes again after it has deleted a tenth of that data,
 /// which lies in all its files. Neither a restart nor `Defragment` changes that, nor does a slower member.
-pub(super) async fn full_disk(drill: &Drill) -> DrillResult {
+pub(super) async fn filled_disks(drill: &Drill) -> DrillResult {
     let all: [MachineId; 3] = machines();
     for (count, others) in [(1, ""), (1, VALUE_FILES), (3, ""), (3, VALUE_FILES)] {
         let members = Members::new(drill);

@@ -57,7 +57,7 @@ pub(super) const DRILLS: &[(&str, Body)] = drills![
     standby::lost_source,
     accounts::older_files,
     accounts::proven_joins,
-    disks::full_disk,
+    disks::filled_disks,
     disks::tight_snapshot,
     disks::returned_space,
     disks::slow_backup,
