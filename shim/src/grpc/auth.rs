@@ -67,10 +67,17 @@ impl Services {
             return Either::Left(self.call_audited(metadata, request));
         };
         Either::Right(Box::pin(async move {
-            interceptor
-                .call(request.clone(), Box::pin(async { self.call_audited(metadata, request).await }))
-                .await
-                .map(T::from)
+            // The interceptor records what the client sees, so a stranded member holds the request within that call.
+            let began = self.calls.host().now();
+            let held = async {
+                loop {
+                    match self.call_audited(metadata, request.clone()).await {
+                        Err(why) if self.outlasts_stranding(metadata, metadata.library, why, began, 0).await => {}
+                        result => break result,
+                    }
+                }
+            };
+            interceptor.call(request.clone(), Box::pin(held)).await.map(T::from)
         }))
     }
 

@@ -384,9 +384,10 @@ fn a_restart_is_met_even_if_its_time_is_over_before_the_member_has_exited() {
 fn the_story_quotes_a_refusal_and_takes_no_other_refusal_for_a_recovery() {
     let story = story_of(async |sim| {
         let follower = follower(sim).await?;
-        let mut client = client_of(sim, follower).await?;
-        sim.fault(&format!("kind = 'disk-stall', place = 'm{}', duration_ms = 20_000", follower + 1)).await?;
-        for count in 0..20 {
+        // It has no timeout, because the member holds each put before it refuses it.
+        let mut client = sim.connect(&sim.endpoints()[follower..=follower], None).await?;
+        sim.fault(&format!("kind = 'disk-stall', place = 'm{}', duration_ms = 40_000", follower + 1)).await?;
+        for count in 0..4 {
             _ = client.put("k", count.to_string(), None).await;
             sleep(SECOND / 10).await;
         }
