@@ -12,11 +12,12 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
 use detcd_core::proto::mvccpb::KeyValue;
 use detcd_core::state_machine::ReadError;
-use detcd_wire::{Pieces, Reply};
+use detcd_wire::{Pieces, Reply, grpc};
 use futures_util::StreamExt as _;
 use prost::Message;
 
 use super::routes::METHODS;
+use super::stranded::Library;
 use super::{CallMetadata, SHORT_BYTES_MAX, Services};
 use crate::driver::stages::{Stage, StageTimes, Stages};
 use crate::load::report::Client;
@@ -179,7 +180,10 @@ impl Observed<'_> {
             length,
             unsent_bytes: length,
         };
-        let pieces = futures_util::stream::poll_fn(move |context| pieces.poll_piece(context));
+        // detcd's commands do read a status that interrupts a message, and need its text.
+        let may_reset = self.metadata.library != Library::Own;
+        let adapt = move |why: grpc::Status| grpc::Status { resets_stream: why.resets_stream && may_reset, ..why };
+        let pieces = futures_util::stream::poll_fn(move |context| pieces.poll_piece(context).map_err(adapt));
         Ok(Pieces::in_parts(length, pieces.inspect(move |piece| sending.count(piece.as_deref().ok()))).into_reply())
     }
 
