@@ -24,6 +24,7 @@ import threading
 import time
 import urllib.error
 import urllib.request
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -36,18 +37,18 @@ OBJECTS_OF_A_STEP = 50
 NUMBERS = (1, 2, 3)
 
 
-def set_up(kubeadm: Path, node: Path) -> None:
+def set_up(kubeadm: Path, node: Path, name: str = "node-1", address: str = NODE) -> None:
     """Has kubeadm generate the files of a first control-plane node, with `node` as the root directory."""
     version = subprocess.check_output([kubeadm, "version", "--output=short"], text=True).strip()
     settings: list[dict[str, Any]] = [
         {"kind": "ClusterConfiguration", "kubernetesVersion": version},
         {
             "kind": "InitConfiguration",
-            "localAPIEndpoint": {"advertiseAddress": NODE},
-            "nodeRegistration": {"name": "node-1", "criSocket": "unix:///none"},
+            "localAPIEndpoint": {"advertiseAddress": address},
+            "nodeRegistration": {"name": name, "criSocket": "unix:///none"},
         },
     ]
-    node.mkdir()
+    node.mkdir(exist_ok=True)
     (node / "settings").write_text(yaml.dump_all(one | {"apiVersion": "kubeadm.k8s.io/v1beta4"} for one in settings))
     for phase in ("certs all", "kubeconfig super-admin", "etcd local", "control-plane apiserver"):
         subprocess.check_output([kubeadm, "init", "phase", *phase.split(), "--rootfs", node, "--config=/settings"])
@@ -117,7 +118,7 @@ class Administrator:
 
     def create(self) -> None:
         """Retries until the next object exists. A failed attempt may still have created it."""
-        name = f"object-{len(self.created):04}"
+        name = f"object-{len(self.created):06}"
         body = json.dumps({"metadata": {"name": name, "labels": {"tried": "yes"}}}).encode()
         end = time.monotonic() + TIMEOUT_S
         for attempt in itertools.count():
@@ -133,6 +134,23 @@ class Administrator:
                 assert time.monotonic() < end, f"{name}: {error}"
             time.sleep(0.1)
         self.created.append(name)
+
+    @contextlib.contextmanager
+    def writing(self) -> Iterator[concurrent.futures.Future[None]]:
+        """Creates objects in the background."""
+        is_done = threading.Event()
+
+        def write() -> None:
+            while not is_done.wait(0.02):
+                self.create()
+
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            writer = pool.submit(write)
+            try:
+                yield writer
+            finally:
+                is_done.set()
+            writer.result()
 
     def work(self, when: str) -> None:
         """Creates objects. The watch must report each once and in order, and a list must return all so far."""
@@ -179,38 +197,26 @@ def migrate(members: list[Pod], programs: Path, node: Path, administrator: Admin
     """Follows the steps of README.md, with its command, while objects are being created."""
     readme = Path(__file__).parent.with_name("README.md").read_text()
     (recipe,) = (block for block in readme.split("```") if block.startswith("\ndetcd restore "))
-    old, is_done = node / "var/lib/etcd-old", threading.Event()
-
-    def write() -> None:
-        while not is_done.wait(0.02):
-            administrator.create()
-
-    with concurrent.futures.ThreadPoolExecutor() as pool:
-        writer = pool.submit(write)
-        try:
-            old.mkdir()
-            for member in members:
-                # The first one to stop must lack objects.
-                count = len(administrator.created)
-                while member is not members[-1] and len(administrator.created) < count + 5 and not writer.done():
-                    time.sleep(0.05)
-                member.stop()
-                (node / "var/lib/etcd" / member.name).rename(old / member.name)
-            for number, member in zip(NUMBERS, members):
-                command = recipe.replace("/var/lib/etcd ", f"/var/lib/etcd/{member.name} ").replace(
-                    "/var", f"{node}/var"
-                )
-                variables = {"NAME": member.name, "PEER_URL": peer_url(number), "CLUSTER": first_members(len(NUMBERS))}
-                variables["PATH"] = f"{programs}:{os.environ['PATH']}"
-                said = subprocess.check_output(command, shell=True, env=variables, text=True)
-                assert "warning" not in said, said
-            for member in members:
-                member.start(programs)
-            for member in members:
-                member.wait_for("readinessProbe")
-        finally:
-            is_done.set()
-        writer.result()
+    old = node / "var/lib/etcd-old"
+    with administrator.writing() as writer:
+        old.mkdir()
+        for member in members:
+            # The first one to stop must lack objects.
+            count = len(administrator.created)
+            while member is not members[-1] and len(administrator.created) < count + 5 and not writer.done():
+                time.sleep(0.05)
+            member.stop()
+            (node / "var/lib/etcd" / member.name).rename(old / member.name)
+        for number, member in zip(NUMBERS, members):
+            command = recipe.replace("/var/lib/etcd ", f"/var/lib/etcd/{member.name} ").replace("/var", f"{node}/var")
+            variables = {"NAME": member.name, "PEER_URL": peer_url(number), "CLUSTER": first_members(len(NUMBERS))}
+            variables["PATH"] = f"{programs}:{os.environ['PATH']}"
+            said = subprocess.check_output(command, shell=True, env=variables, text=True)
+            assert "warning" not in said, said
+        for member in members:
+            member.start(programs)
+        for member in members:
+            member.wait_for("readinessProbe")
 
 
 def survive_migration_and_leader_crash(programs: Path, kubernetes: Path, etcd: Path, node: Path) -> None:
