@@ -101,6 +101,9 @@ pub(crate) const PROPORTIONAL_SWEEP_SINCE: u64 = 6;
 /// The first cluster version that has the entries of a standby.
 pub(crate) const STANDBY_SINCE: u64 = 7;
 
+/// The first cluster version in which a standby seeds again, and records that it does not follow.
+pub(crate) const STANDBY_HEALING_SINCE: u64 = 8;
+
 /// The first cluster version whose members may have value files.
 pub(crate) const VALUE_FILES_SINCE: u64 = 7;
 

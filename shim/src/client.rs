@@ -1,9 +1,11 @@
 //! A small gRPC client for etcd's API, and the flags with which subcommands reach a cluster.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::marker::PhantomData;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,7 +15,8 @@ use base64::prelude::BASE64_STANDARD_NO_PAD;
 use bytes::{Buf as _, Bytes, BytesMut};
 use detcd_core::api::Status;
 use detcd_core::archive::History;
-use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
+use detcd_core::types::{LeaseId, Revision};
 use detcd_wire::grpc::Code;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::HeaderMap;
@@ -32,9 +35,14 @@ use crate::net::tls::{Http, Tls};
 use crate::os::host::{Host, Task};
 use crate::os::urls::Url;
 
-/// How long a connection, and each piece of a response, may take. `HashKV` reads the whole store.
+/// How long a connection, and each piece of a response, may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// During a call whose duration grows with the store, the member is asked this often whether it still runs, and may take
+/// this long to say so.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_mins(2);
+const NO_TIMEOUT: Duration = Duration::from_hours(24);
 const WINDOW_BYTES: u32 = 8 << 20;
 /// A message follows a compression flag and its length.
 const PREFIX_BYTES: usize = 5;
@@ -87,7 +95,11 @@ impl Endpoints {
             builder.handshake(stream).await.map_err(cause)
         };
         let connected = self.host.within(CONNECT_TIMEOUT, handshake).await.unwrap_or_else(|| Err(timed_out()));
-        let (sender, connection) = connected.map_err(|error| CallError::new(url, error))?;
+        let (sender, connection) = connected.map_err(|error| {
+            let is_missing = url.socket().is_some() && error.kind() == io::ErrorKind::NotFound;
+            let is_absent = is_missing || error.kind() == io::ErrorKind::ConnectionRefused;
+            CallError { is_absent, ..CallError::new(url, error) }
+        })?;
         let (host, login, task) =
             (self.host.clone(), self.login.clone(), self.host.spawn(async { drop(connection.await) }));
         let url = url.clone();
@@ -95,6 +107,11 @@ impl Endpoints {
         let client = Client { host, url, timeout: RESPONSE_TIMEOUT, sender, login, token, _connection: task };
         client.log_in().await?;
         Ok(client)
+    }
+
+    /// Returns the same endpoints without the user.
+    pub fn anonymous(&self) -> Endpoints {
+        Endpoints { login: None, ..self.clone() }
     }
 
     /// Connects to the first endpoint that serves a linearizable request.
@@ -143,11 +160,14 @@ pub(crate) struct CallError {
     pub code: Code,
     /// The encoded `google.rpc.Status`, if the server has sent one.
     pub details: Box<[u8]>,
+    /// Whether the host or a proxy has answered that there is no server.
+    pub is_absent: bool,
 }
 
 impl CallError {
     fn new(url: &Url, message: impl ToString) -> CallError {
-        CallError { url: url.clone(), message: message.to_string(), code: Code::Unavailable, details: Box::default() }
+        let message = message.to_string();
+        CallError { url: url.clone(), message, code: Code::Unavailable, details: Box::default(), is_absent: false }
     }
 
     fn with_code(self, code: Code) -> CallError {
@@ -157,6 +177,11 @@ impl CallError {
     /// Returns whether the server has returned this error.
     pub fn is(&self, status: Status) -> bool {
         self.message == status.message()
+    }
+
+    /// Returns whether the error has the wording of an etcd, as opposed to that of the transport or a proxy.
+    pub fn is_etcds(&self) -> bool {
+        ["etcdserver: ", "auth: "].iter().any(|prefix| self.message.starts_with(prefix))
     }
 }
 
@@ -188,13 +213,107 @@ impl Client {
 
     /// Like [`Client::call`], with the whole path of the method.
     pub async fn call_at<R: Message + Default>(&self, path: &str, request: &impl Message) -> Result<R, CallError> {
-        match self.call_once(path, request).await {
+        self.call_within(path, request, self.timeout).await
+    }
+
+    /// Like [`Client::call_at`], for a call whose duration grows with the store. It waits for as long as the member runs.
+    pub async fn call_long<R: Message + Default>(&self, path: &str, request: &impl Message) -> Result<R, CallError> {
+        let mut call = pin!(self.call_within(path, request, NO_TIMEOUT));
+        loop {
+            if let Some(result) = self.host.within(HEARTBEAT_INTERVAL, &mut call).await {
+                return result;
+            }
+            tokio::select! {
+                biased;
+                result = &mut call => return result,
+                // etcd serves this beside a stalled store. Sending it also breaks a connection whose host is gone.
+                answer = self.host.within(HEARTBEAT_TIMEOUT, self.ask_for_history()) => {
+                    drop(answer.ok_or_else(|| CallError::new(&self.url, timed_out()))?);
+                }
+            }
+        }
+    }
+
+    async fn call_within<R: Message + Default>(
+        &self,
+        path: &str,
+        request: &impl Message,
+        timeout: Duration,
+    ) -> Result<R, CallError> {
+        match self.call_once(path, request, timeout).await {
             Err(error) if error.is(Status::InvalidAuthToken) || error.is(Status::AuthOldRevision) => {
                 self.log_in().await?;
-                self.call_once(path, request).await
+                self.call_once(path, request, timeout).await
             }
             result => result,
         }
+    }
+
+    /// Returns the hash up to `revision`, or 0 for the newest. An etcd applies nothing meanwhile.
+    pub async fn hash_kv(&self, revision: Revision) -> Result<pb::HashKvResponse, CallError> {
+        self.call_long("/etcdserverpb.Maintenance/HashKV", &pb::HashKvRequest { revision }).await
+    }
+
+    /// Returns the IDs of the leases that the member has applied.
+    pub async fn leases(&self) -> Result<BTreeSet<LeaseId>, CallError> {
+        let listed: pb::LeaseLeasesResponse = self.call("Lease/LeaseLeases", &pb::LeaseLeasesRequest {}).await?;
+        Ok(listed.leases.iter().map(|lease| LeaseId(lease.id)).collect())
+    }
+
+    /// Returns the cluster's alarms.
+    pub async fn alarms(&self) -> Result<Vec<pb::AlarmMember>, CallError> {
+        Ok(self.call::<pb::AlarmResponse>("Maintenance/Alarm", &pb::AlarmRequest::default()).await?.alarms)
+    }
+
+    /// Raises a CORRUPT alarm for this member ID.
+    pub async fn raise_fence(&self, member_id: u64) -> Result<(), CallError> {
+        self.change_fence(AlarmAction::Activate, member_id).await
+    }
+
+    /// Clears that alarm.
+    pub async fn clear_fence(&self, member_id: u64) -> Result<(), CallError> {
+        self.change_fence(AlarmAction::Deactivate, member_id).await
+    }
+
+    async fn change_fence(&self, action: AlarmAction, member_id: u64) -> Result<(), CallError> {
+        let request = pb::AlarmRequest { action: action.into(), member_id, alarm: pb::AlarmType::Corrupt.into() };
+        self.call::<pb::AlarmResponse>("Maintenance/Alarm", &request).await.map(drop)
+    }
+
+    /// Opens a watch stream with one request.
+    pub async fn watch(&self, request: &pb::WatchRequest) -> Result<Responses<pb::WatchResponse>, CallError> {
+        self.stream("Watch/Watch", stream::iter([request.encode_to_vec()]).chain(stream::pending()).boxed()).await
+    }
+
+    /// Returns the compacted revision if it is after `revision`. The user must be allowed to read `key`. No response has
+    /// that revision but the one for a watcher which starts before it, and which costs etcd no scan.
+    pub async fn compacted_after(&self, key: Bytes, revision: Revision) -> Result<Option<Revision>, CallError> {
+        let read = pb::RangeRequest { key: key.clone(), revision, serializable: true, ..Default::default() };
+        match self.call::<pb::RangeResponse>("KV/Range", &pb::RangeRequest { count_only: true, ..read }).await {
+            Err(error) if error.is(Status::Compacted) => {}
+            result => return result.map(|_| None),
+        }
+        let create = pb::WatchCreateRequest { key, start_revision: revision, ..Default::default() };
+        let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+        let mut responses = self.watch(&request).await?;
+        while let Some(response) = responses.next().await? {
+            if response.compact_revision > 0 {
+                return Ok(Some(response.compact_revision));
+            } else if response.canceled {
+                return Err(CallError::new(&self.url, format!("a watch was canceled: {}", response.cancel_reason)));
+            }
+        }
+        Err(CallError::new(&self.url, "a watch has ended"))
+    }
+
+    /// Returns the token of the last login.
+    pub fn token(&self) -> Option<String> {
+        self.token.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Makes the following calls with this token.
+    pub fn set_token(&self, token: Option<String>) {
+        *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
     }
 
     /// Returns whether the connection has ended.
@@ -244,8 +363,13 @@ impl Client {
         }
     }
 
-    async fn call_once<R: Message + Default>(&self, path: &str, request: &impl Message) -> Result<R, CallError> {
-        let mut responses = self.stream_at(path, stream::iter([request.encode_to_vec()]).boxed()).await?;
+    async fn call_once<R: Message + Default>(
+        &self,
+        path: &str,
+        request: &impl Message,
+        timeout: Duration,
+    ) -> Result<R, CallError> {
+        let mut responses = self.stream_within(path, stream::iter([request.encode_to_vec()]).boxed(), timeout).await?;
         let response = responses.next().await?;
         responses.next().await?;
         response.ok_or_else(|| CallError::new(&self.url, "the call ended without a response"))
@@ -254,10 +378,10 @@ impl Client {
     /// Obtains a new token. Like etcdctl, it continues without one if authentication is disabled.
     pub async fn log_in(&self) -> Result<(), CallError> {
         let Some((name, password)) = self.login.clone() else { return Ok(()) };
-        self.token.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.set_token(None);
         let request = pb::AuthenticateRequest { name, password };
-        match self.call_once::<pb::AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", &request).await {
-            Ok(response) => *self.token.lock().unwrap_or_else(PoisonError::into_inner) = Some(response.token),
+        match self.call_once("/etcdserverpb.Auth/Authenticate", &request, self.timeout).await {
+            Ok(pb::AuthenticateResponse { token, .. }) => self.set_token(Some(token)),
             Err(error) if error.is(Status::AuthNotEnabled) => {}
             Err(error) => return Err(error),
         }
@@ -279,6 +403,15 @@ impl Client {
         path: &str,
         requests: BoxStream<'static, Vec<u8>>,
     ) -> Result<Responses<R>, CallError> {
+        self.stream_within(path, requests, self.timeout).await
+    }
+
+    async fn stream_within<R>(
+        &self,
+        path: &str,
+        requests: BoxStream<'static, Vec<u8>>,
+        timeout: Duration,
+    ) -> Result<Responses<R>, CallError> {
         let frame = |message: Vec<u8>| {
             let length = u32::try_from(message.len()).expect("a request is shorter than 4 GiB").to_be_bytes();
             Ok(Frame::data([&[0], &length[..], &message].concat().into()))
@@ -290,12 +423,12 @@ impl Client {
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .header("user-agent", "detcd");
-        if let Some(token) = self.token.lock().unwrap_or_else(PoisonError::into_inner).clone() {
+        if let Some(token) = self.token() {
             request = request.header("token", token);
         }
         let exchange = async {
             let request = request.body(StreamBody::new(requests.map(frame).boxed())).map_err(io::Error::other)?;
-            let response = self.host.within(self.timeout, self.sender.clone().send_request(request)).await;
+            let response = self.host.within(timeout, self.sender.clone().send_request(request)).await;
             response.ok_or_else(timed_out)?.map_err(cause)
         };
         let (head, body) = exchange.await.map_err(|error: io::Error| CallError::new(&self.url, error))?.into_parts();
@@ -303,8 +436,11 @@ impl Client {
             let server = if path.starts_with("/etcdserverpb.") { "an etcd" } else { "a gRPC" };
             let error = CallError::new(&self.url, format!("not {server} server: HTTP status {}", head.status));
             // A proxy answers so while its backend is busy or down.
-            let is_passing = matches!(head.status.as_u16(), 429 | 502..=504);
-            return Err(if is_passing { error } else { error.with_code(Code::Unknown) });
+            return Err(match head.status.as_u16() {
+                502 | 503 => CallError { is_absent: true, ..error },
+                429 | 504 => error,
+                _ => error.with_code(Code::Unknown),
+            });
         }
         Ok(Responses {
             host: self.host.clone(),
@@ -313,7 +449,7 @@ impl Client {
             buffer: BytesMut::new(),
             bytes_max: usize::MAX,
             received_bytes: None,
-            timeout: self.timeout,
+            timeout,
             trailers: head.headers,
             message: PhantomData,
             _call: call,
@@ -387,6 +523,9 @@ impl<R: Message + Default> Responses<R> {
         // Base64 may come with padding or without.
         let unpadded = field("grpc-status-details-bin").and_then(|text| text.split(|byte| *byte == b'=').next());
         let details = unpadded.and_then(|text| BASE64_STANDARD_NO_PAD.decode(text).ok()).unwrap_or_default().into();
-        Err(CallError { details, ..CallError::new(&self.url, message).with_code(code.unwrap_or(Code::Internal)) })
+        let error = CallError::new(&self.url, message).with_code(code.unwrap_or(Code::Internal));
+        // A gRPC proxy without a backend.
+        let is_absent = error.code == Code::Unavailable && !error.is_etcds();
+        Err(CallError { details, is_absent, ..error })
     }
 }

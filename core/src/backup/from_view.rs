@@ -56,6 +56,8 @@ pub fn restore_revision_from(
 ) -> Result<Restored, RestoreError> {
     if !(view.compacted()..=view.revision()).contains(&revision) {
         return Err(RestoreError::Damaged("revision out of range"));
+    } else if view.is_seeding() {
+        return Err(RestoreError::Damaged("the standby was seeding again; restore its former data"));
     }
     let (source, is_rewound) = (&view.store.mvcc, revision < view.revision());
     let finished = if view.is_sweeping() { -1 } else { source.compacted() };

@@ -2,6 +2,7 @@
 //! restore it. This module also reads the data directories of stopped detcd and etcd members.
 
 mod bolt;
+mod catch_up;
 mod etcd_hash;
 mod etcd_members;
 pub mod etcdutl;
@@ -32,6 +33,8 @@ use crate::state_machine::{StoreView, Unreadable};
 use crate::types::{LeaseId, NodeId, Revision, Term};
 
 use self::bolt::{PAGE_BYTES, Shape, Tree};
+#[doc(hidden)]
+pub use self::catch_up::{BackupHistory, CatchUp, CatchUpError};
 #[doc(hidden)]
 pub use self::etcd_hash::hash_kv_in_etcd;
 pub use self::etcd_members::members_of_backup;

@@ -45,6 +45,8 @@ fn slice(bytes: &[u8], at: u64, len: u64) -> Option<&[u8]> {
 
 /// A callback that receives an element's flags, key and value.
 type Take<'t> = &'t mut dyn FnMut(u64, &[u8], &[u8]) -> Result<(), RestoreError>;
+/// Like [`Take`], and returns whether to go on.
+type TakeWhile<'t> = &'t mut dyn FnMut(u64, &[u8], &[u8]) -> Result<bool, RestoreError>;
 
 impl<'a> Reader<'a> {
     /// Opens the file, using the newer of its valid meta pages.
@@ -86,6 +88,11 @@ impl<'a> Reader<'a> {
 
     /// Calls `take` for each element of a bucket, in key order.
     pub(super) fn each(&self, root: &BucketRoot, take: Take<'_>) -> Result<(), RestoreError> {
+        self.each_from(root, &[], &mut |flags, key, value| take(flags, key, value).map(|()| true)).map(drop)
+    }
+
+    /// Like [`Reader::each`], from the key `first` on. Returns whether it has reached the end.
+    pub(super) fn each_from(&self, root: &BucketRoot, first: &[u8], take: TakeWhile<'_>) -> Result<bool, RestoreError> {
         self.unseen.set(self.pages);
         let mut last = None;
         let mut in_order = |flags: u64, key: &[u8], value: &[u8]| {
@@ -93,15 +100,15 @@ impl<'a> Reader<'a> {
                 return Err(RestoreError::Damaged("keys are out of order"));
             }
             last = Some(key.to_vec());
-            take(flags, key, value)
+            if key < first { Ok(true) } else { take(flags, key, value) }
         };
         match root {
-            BucketRoot::Inline(page) => self.page(page, 0, &mut in_order),
-            BucketRoot::Page(page) => self.below(*page, 0, &mut in_order),
+            BucketRoot::Inline(page) => self.page(page, 0, first, &mut in_order),
+            BucketRoot::Page(page) => self.below(*page, 0, first, &mut in_order),
         }
     }
 
-    fn below(&self, page: u64, depth: usize, take: Take<'_>) -> Result<(), RestoreError> {
+    fn below(&self, page: u64, depth: usize, first: &[u8], take: TakeWhile<'_>) -> Result<bool, RestoreError> {
         let damaged = || RestoreError::Damaged("invalid page reference");
         let unseen = self.unseen.get();
         if page >= self.pages || depth > DEPTH_MAX || unseen == 0 {
@@ -115,27 +122,37 @@ impl<'a> Reader<'a> {
             return Err(damaged());
         }
         let bytes = usize::try_from((1 + overflow) * self.page_bytes).map_err(|_| damaged())?;
-        self.page(&(self.read)(at, bytes).ok_or_else(damaged)?, depth, take)
+        self.page(&(self.read)(at, bytes).ok_or_else(damaged)?, depth, first, take)
     }
 
-    fn page(&self, page: &[u8], depth: usize, take: Take<'_>) -> Result<(), RestoreError> {
+    fn page(&self, page: &[u8], depth: usize, first: &[u8], take: TakeWhile<'_>) -> Result<bool, RestoreError> {
         let damaged = || RestoreError::Damaged("invalid page element");
         let (kind, elements) = number::<2>(page, 8).zip(number::<2>(page, 10)).ok_or_else(damaged)?;
-        for element in 0..usize::try_from(elements).expect("two bytes") {
+        let elements = usize::try_from(elements).expect("two bytes");
+        let branch_key = |element: usize| {
+            let at = HEAD_BYTES + element * ELEMENT_BYTES;
+            slice(page, at as u64 + number::<4>(page, at)?, number::<4>(page, at + 4)?)
+        };
+        let is_passed =
+            |next: &usize| kind == 1 && !first.is_empty() && branch_key(*next).is_some_and(|it| it <= first);
+        for element in (1..elements).take_while(is_passed).count()..elements {
             let at = HEAD_BYTES + element * ELEMENT_BYTES;
             let field = |from: usize| number::<4>(page, at + from).ok_or_else(damaged);
-            match kind {
-                1 => self.below(number::<8>(page, at + 8).ok_or_else(damaged)?, depth + 1, take)?,
+            let goes_on = match kind {
+                1 => self.below(number::<8>(page, at + 8).ok_or_else(damaged)?, depth + 1, first, take)?,
                 2 => {
                     let (flags, key_at) = (field(0)?, at as u64 + field(4)?);
                     let (key_bytes, value_bytes) = (field(8)?, field(12)?);
                     let key = slice(page, key_at, key_bytes).ok_or_else(damaged)?;
                     let value = slice(page, key_at + key_bytes, value_bytes).ok_or_else(damaged)?;
-                    take(flags, key, value)?;
+                    take(flags, key, value)?
                 }
                 _ => return Err(damaged()),
+            };
+            if !goes_on {
+                return Ok(false);
             }
         }
-        Ok(())
+        Ok(true)
     }
 }

@@ -197,7 +197,20 @@ pub fn restore_with_warnings(
 /// Returns an MVCC store without records that has the backup's current and compacted revision.
 fn empty_mvcc(file: &Reader<'_>, revisions: Revisions) -> Result<Mvcc, RestoreError> {
     let keys = file.bucket("key")?.ok_or(RestoreError::NoBackup)?;
-    let (mut newest, mut finished, mut scheduled) = (1, -1, -1);
+    let (finished, scheduled) = compactions(file)?;
+    let mut newest = 1;
+    file.each(&keys, &mut |_, key, _| {
+        newest = position(key)?.0.revision;
+        Ok(())
+    })?;
+    let (revision, compacted, sweep_next) = mvcc_scalars(newest, (finished, scheduled), revisions)?;
+    Ok(Mvcc::with_scalars(revision, compacted, sweep_next))
+}
+
+/// Reads the revisions of the last finished and the last scheduled compaction, which are -1 if there was none.
+pub(super) fn compactions(file: &Reader<'_>) -> Result<(Revision, Revision), RestoreError> {
+    let mut finished = -1;
+    let mut scheduled = -1;
     each(file, "meta", &mut |key, value| {
         match key {
             b"finishedCompactRev" => finished = position(value)?.0.revision.max(-1),
@@ -206,12 +219,7 @@ fn empty_mvcc(file: &Reader<'_>, revisions: Revisions) -> Result<Mvcc, RestoreEr
         }
         Ok(())
     })?;
-    file.each(&keys, &mut |_, key, _| {
-        newest = position(key)?.0.revision;
-        Ok(())
-    })?;
-    let (revision, compacted, sweep_next) = mvcc_scalars(newest, (finished, scheduled), revisions)?;
-    Ok(Mvcc::with_scalars(revision, compacted, sweep_next))
+    Ok((finished, scheduled))
 }
 
 /// Returns the revision, the compacted revision and the sweep position of a restored store, given the newest revision
@@ -242,12 +250,11 @@ fn add_records(
             // The marker of a bumped revision.
             return Ok(());
         }
-        let mvccpb::KeyValue { key, value, create_revision, version, lease, .. } = &stored;
         let record = if is_tombstone {
-            Contents::tombstone(key, at)
+            Contents::tombstone(&stored.key, at)
         } else {
-            let lease = if detached.contains(&at) { 0 } else { *lease };
-            Contents { key, value, at, create_revision: *create_revision, version: *version, lease }
+            let lease = if detached.contains(&at) { 0 } else { stored.lease };
+            Contents { lease, ..Contents::of(&stored, at) }
         };
         assembly.record(&record).ok_or(RestoreError::Damaged("invalid key version"))?;
         spool_restored(config, assembly.store_mut())
@@ -255,7 +262,7 @@ fn add_records(
 }
 
 /// Reads the leases, sorted by ID. The file has them in the order of their keys' bytes, with negative IDs last.
-fn leases(file: &Reader<'_>) -> Result<Vec<leasepb::Lease>, RestoreError> {
+pub(super) fn leases(file: &Reader<'_>) -> Result<Vec<leasepb::Lease>, RestoreError> {
     let mut leases = Vec::new();
     each(file, "lease", &mut |_, value| {
         let mut lease = leasepb::Lease::decode(value).map_err(|_| RestoreError::Damaged("cannot decode a lease"))?;
@@ -337,7 +344,7 @@ pub(super) fn each(file: &Reader<'_>, name: &str, take: Take<'_>) -> Result<(), 
 }
 
 /// Parses a key of etcd's `key` bucket into a position and a tombstone flag.
-fn position(key: &[u8]) -> Result<(Position, bool), RestoreError> {
+pub(super) fn position(key: &[u8]) -> Result<(Position, bool), RestoreError> {
     let wrong = || RestoreError::Damaged("cannot decode a revision");
     let number =
         |from: usize| key.get(from..from + 8).map(|bytes| i64::from_be_bytes(bytes.try_into().expect("eight")));

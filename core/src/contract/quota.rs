@@ -2,7 +2,7 @@
 
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::mvccpb::event::EventType;
+use crate::proto::mvccpb::KeyValue;
 
 /// The quota cost of a put on top of its key and value, in bytes.
 const PUT_BYTES: i64 = 256;
@@ -41,9 +41,12 @@ pub fn of_txn(request: &pb::TxnRequest) -> i64 {
 
 /// Returns the quota cost of the puts in a revision of a standby's source, in bytes.
 pub(crate) fn of_standby(request: &pb::StandbyRequest) -> i64 {
-    let Some(pb::StandbyChange::Revision(revision)) = &request.change else { return 0 };
-    let puts = revision.events.iter().filter(|event| event.r#type() == EventType::Put).flat_map(|event| &event.kv);
-    puts.map(|kv| of_put_bytes(kv.key.len() + kv.value.len())).sum()
+    let of_put = |kv: &KeyValue| if kv.version > 0 { of_put_bytes(kv.key.len() + kv.value.len()) } else { 0 };
+    match &request.change {
+        Some(pb::StandbyChange::Revision(revision)) => revision.events.iter().flat_map(|it| &it.kv).map(of_put).sum(),
+        Some(pb::StandbyChange::Seed(part)) => part.versions.iter().flat_map(|it| &it.kv).map(of_put).sum(),
+        _ => 0,
+    }
 }
 
 fn of_operation(operation: &pb::RequestOp) -> i64 {

@@ -21,15 +21,13 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// Begins after the standby's `revision`. Also returns the request that creates the watcher.
-    ///
-    /// `fragment` bounds the size of a response, but etcd's CPU time for a fragment is quadratic in its events.
-    pub fn after(revision: Revision, fragment: bool) -> (Feed, pb::WatchRequest) {
+    /// Begins after the standby's `revision`. Also returns the request that creates the watcher. It asks for no
+    /// fragments, because etcd's CPU time for a fragment is quadratic in its events.
+    pub fn after(revision: Revision) -> (Feed, pb::WatchRequest) {
         let create = pb::WatchCreateRequest {
             key: "\0".into(),
             range_end: "\0".into(),
             start_revision: revision + 1,
-            fragment,
             ..Default::default()
         };
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -41,9 +39,6 @@ impl Feed {
     /// # Errors
     /// Returns why the standby can never get beyond those revisions.
     pub fn take(&mut self, response: pb::WatchResponse, whole: &mut Vec<pb::SourceRevision>) -> Result<(), String> {
-        if response.compact_revision > self.next {
-            return Err(format!("the source has compacted revision {} before the standby got it", self.next));
-        }
         for event in response.events {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             if revision > self.next {
@@ -66,7 +61,8 @@ impl Feed {
 
     fn finish(&mut self, whole: &mut Vec<pb::SourceRevision>) {
         if !self.events.is_empty() {
-            whole.push(pb::SourceRevision { revision: self.next, events: std::mem::take(&mut self.events) });
+            let events = std::mem::take(&mut self.events);
+            whole.push(pb::SourceRevision { revision: self.next, events, written_after_ms: 0 });
             self.next += 1;
             self.bytes = 0;
         }

@@ -2,44 +2,60 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use crate::proto::etcdserverpb as pb;
 use crate::state_machine::{LEASE_TTL_MAX_S, StoreView};
 use crate::types::LeaseId;
 
-/// The TTLs that the source has reported, or `None` for a lease that had ended. It is local to the leader.
+const LEASES_PER_ENTRY_MAX: usize = 1000;
+
+/// For each lease whose TTL was fetched, one of its keys. While the key has the lease, the ID cannot have been revoked
+/// and granted with another TTL. It is local to one watch.
 #[derive(Debug, Default)]
-pub struct KnownLeases(BTreeMap<LeaseId, Option<i64>>);
+pub struct KnownLeases {
+    by_key: BTreeMap<Bytes, LeaseId>,
+    ids: BTreeSet<LeaseId>,
+}
 
 impl KnownLeases {
-    /// Takes the source's list of leases. Those that have left it are known to have ended, and the others not to have.
-    pub fn take_list(&mut self, view: &StoreView, listed: &BTreeSet<LeaseId>) {
-        self.0.retain(|id, ttl_s| ttl_s.is_some() && listed.contains(id));
-        self.0.extend(view.leases().filter(|id| !listed.contains(id)).map(|id| (id, None)));
-    }
-
-    /// Returns the leases of the standby and of `listed` whose TTLs are not known.
-    pub fn unknown(&self, view: &StoreView, listed: &BTreeSet<LeaseId>) -> BTreeSet<LeaseId> {
-        view.leases().chain(listed.iter().copied()).filter(|id| !self.0.contains_key(id)).collect()
-    }
-
-    /// Takes the source's response to `LeaseTimeToLive`.
-    pub fn take_ttl(&mut self, id: LeaseId, response: &pb::LeaseTimeToLiveResponse) {
-        self.0.insert(id, (response.granted_ttl > 0).then_some(response.granted_ttl.min(LEASE_TTL_MAX_S)));
-    }
-
-    /// Returns up to `count_max` changes that give the standby the known leases, or `None` if it has them.
-    pub fn changes(&self, view: &StoreView, count_max: usize) -> Option<pb::SourceLeases> {
-        let mut changes = pb::SourceLeases::default();
-        for (id, ttl_s) in &self.0 {
-            match *ttl_s {
-                _ if changes.granted.len() + changes.ended.len() == count_max => break,
-                Some(ttl) if view.lease_ttl_s(*id) != Some(ttl) => {
-                    changes.granted.push(pb::LeaseGrantRequest { id: id.0, ttl });
-                }
-                None if view.lease(*id).is_some_and(|lease| lease.keys.is_empty()) => changes.ended.push(id.0),
-                _ => {}
+    /// Takes the next revisions, and returns the leases whose TTLs the standby must get before them.
+    pub fn take(&mut self, revisions: &[pb::SourceRevision]) -> BTreeSet<LeaseId> {
+        let mut unknown = BTreeSet::new();
+        for kv in revisions.iter().flat_map(|revision| &revision.events).flat_map(|event| &event.kv) {
+            let lease = LeaseId(kv.lease);
+            if let Some(former) = self.by_key.get(&kv.key).filter(|former| **former != lease) {
+                self.ids.remove(former);
+                self.by_key.remove(&kv.key);
+            }
+            if lease.0 != 0 && self.ids.insert(lease) {
+                self.by_key.insert(Bytes::copy_from_slice(&kv.key), lease);
+                unknown.insert(lease);
             }
         }
-        (changes != pb::SourceLeases::default()).then_some(changes)
+        unknown
     }
+}
+
+/// Returns the entries that give the standby the TTLs of its source. A lease without a TTL has ended there.
+pub fn lease_changes(
+    view: &StoreView,
+    ttls_s: impl IntoIterator<Item = (LeaseId, Option<i64>)>,
+) -> Vec<pb::SourceLeases> {
+    let mut entries = vec![pb::SourceLeases::default()];
+    for (id, ttl_s) in ttls_s {
+        let entry = entries.last_mut().expect("there is one");
+        match ttl_s.map(|ttl_s| ttl_s.min(LEASE_TTL_MAX_S)) {
+            Some(ttl) if view.lease_ttl_s(id) != Some(ttl) => {
+                entry.granted.push(pb::LeaseGrantRequest { id: id.0, ttl })
+            }
+            None if view.lease(id).is_some_and(|lease| lease.keys.is_empty()) => entry.ended.push(id.0),
+            _ => {}
+        }
+        if entry.granted.len() + entry.ended.len() == LEASES_PER_ENTRY_MAX {
+            entries.push(pb::SourceLeases::default());
+        }
+    }
+    entries.retain(|entry| *entry != pb::SourceLeases::default());
+    entries
 }

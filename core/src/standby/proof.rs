@@ -21,7 +21,7 @@ pub fn compare(view: &StoreView, source: &pb::HashKvResponse) -> Result<pb::Hash
     let revision = source.hashed_revision();
     let compacted = source.compact_revision.max(0);
     let mvcc = &view.store.mvcc;
-    if view.is_unloaded() || !(view.compacted().max(1)..=view.revision()).contains(&revision) {
+    if view.is_unloaded() || view.is_seeding() || !(view.compacted().max(1)..=view.revision()).contains(&revision) {
         return Err(format!("the standby does not have revision {revision}"));
     } else if compacted != view.compacted() {
         return Err(format!("the source was compacted at {compacted}, and the standby at {}", view.compacted()));

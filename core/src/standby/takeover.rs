@@ -5,11 +5,12 @@
 //! - Each run of the command commits a new takeover number on the standby, and then raises a fence with that number.
 //! - The standby is promoted only under its current number, and only if it was drained behind that number's fence.
 //! - A fence is lifted only if its number can no longer promote: the standby has committed a higher one, or the run
-//!   that owns the number has not asked for the drain.
+//!   that owns the number has not asked for the drain. The standby lifts such fences, too, because one may arrive late.
 
 use std::time::Duration;
 
 use crate::proto::etcdserverpb::{self as pb, AlarmType};
+use crate::types::Revision;
 
 /// The longest lag with which a takeover begins. The source is fenced for about that much longer.
 pub const LAG_MAX: Duration = Duration::from_secs(1);
@@ -117,6 +118,8 @@ pub fn decide(evidence: &Evidence<'_>) -> Result<Start, &'static str> {
 pub struct Conditions<'a> {
     /// The state of the standby, just after a comparison.
     pub standby: &'a pb::StandbyState,
+    /// Its revision.
+    pub revision: Revision,
     /// Its alarms.
     pub alarms: &'a [pb::AlarmMember],
     /// How long it took to get the source's newest revision.
@@ -130,7 +133,7 @@ impl Conditions<'_> {
     pub fn unmet(&self) -> Vec<String> {
         let mut unmet = Vec::new();
         if !self.standby.stop_reason.is_empty() || self.standby.differs || self.standby.equal_revision == 0 {
-            unmet.push(super::describe(self.standby));
+            unmet.push(super::describe(self.standby, self.revision));
         }
         unmet.extend(self.alarms.iter().map(|it| format!("the standby has the alarm {}", it.alarm().as_str_name())));
         if self.lag >= LAG_MAX {

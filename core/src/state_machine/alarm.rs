@@ -103,7 +103,7 @@ impl Alarms {
             || entry.compaction.is_some()
             || entry.lease_grant.is_some()
             || entry.lease_revoke.is_some()
-            || entry.standby.as_ref().is_some_and(|it| matches!(it.change, Some(pb::StandbyChange::Revision(_))));
+            || entry.standby.as_ref().is_some_and(pb::StandbyRequest::changes_keys);
         self.admit_write(is_clients, Request::cost_bytes_of_entry(entry))
     }
 

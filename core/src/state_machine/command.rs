@@ -256,6 +256,14 @@ impl<'a> Command<'a> {
         self.request()?.txn.as_ref()
     }
 
+    /// Returns the revision that a standby takes from its source, if the command is one.
+    pub(crate) fn source_revision(&self) -> Option<&pb::SourceRevision> {
+        match &self.request()?.standby.as_ref()?.change {
+            Some(pb::StandbyChange::Revision(revision)) => Some(revision),
+            _ => None,
+        }
+    }
+
     /// Returns the change to users, roles or tokens, if the command is one.
     pub fn auth_change(&self) -> Option<&pb::AuthChange> {
         self.request()?.auth.as_ref()

@@ -141,7 +141,7 @@ pub(crate) fn try_store_record(record: &Record, out: &mut Vec<u8>) -> Result<usi
     Ok(store_record(record, out))
 }
 
-fn store_position(Position { revision, sub }: Position, out: &mut Vec<u8>) {
+pub(crate) fn store_position(Position { revision, sub }: Position, out: &mut Vec<u8>) {
     out.extend_from_slice(&revision.to_be_bytes());
     out.push(b'_');
     out.extend_from_slice(&i64::from(sub).to_be_bytes());

@@ -11,7 +11,8 @@ impl Store {
         if self.mvcc.is_unloaded() {
             return 0;
         }
-        self.mvcc.verify();
+        let gap = self.standby.as_ref().and_then(|standby| standby.gap.as_ref());
+        self.mvcc.verify(gap.map_or(0, |gap| gap.until));
         let mut attached = 0;
         for (id, lease) in self.leases.after(None) {
             assert!(id.0 != 0 && lease.granted <= self.applied, "a lease has an ID, and its grant is applied");

@@ -259,7 +259,8 @@ impl Mvcc {
         Ok(())
     }
 
-    /// Adds `bump` to the revision, which must be positive, and compacts all earlier ones.
+    /// Adds `bump` to the revision, which must be positive, and compacts all earlier ones. Records of the skipped
+    /// revisions may have been appended before.
     pub(crate) fn bump_and_compact(&mut self, bump: Revision) {
         self.revision += bump;
         self.compact(self.revision).expect("the new revision is not compacted yet");

@@ -78,6 +78,12 @@ impl<'a> Contents<'a> {
         Contents { key, value: &[], at, create_revision: 0, version: 0, lease: 0 }
     }
 
+    /// Returns the contents of a put in etcd's form.
+    pub(crate) fn of(kv: &'a mvccpb::KeyValue, at: Position) -> Contents<'a> {
+        let mvccpb::KeyValue { key, value, create_revision, version, lease, .. } = kv;
+        Contents { key, value, at, create_revision: *create_revision, version: *version, lease: *lease }
+    }
+
     /// Whether this is a deletion.
     pub fn is_tombstone(&self) -> bool {
         self.version == 0

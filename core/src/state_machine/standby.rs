@@ -9,16 +9,17 @@ use std::sync::Arc;
 use prost::Message as _;
 
 use super::mvcc::ReadAt;
+use super::record::{Contents, Position};
 use super::store::{Store, header};
 use super::{Asker, Put, StoreView};
-use crate::config::AUTH_BUMP_SINCE;
+use crate::config::{AUTH_BUMP_SINCE, STANDBY_HEALING_SINCE, STANDBY_SINCE};
 use crate::contract::{Caller, Response, Status};
 use crate::digest::Digest;
 use crate::proto::etcdserverpb::{self as pb, AuthChange, StandbyChange};
 use crate::proto::mvccpb::event::EventType;
 use crate::types::{LeaseId, Revision};
 
-/// The TTL of a lease that an event names before the source has reported its TTL. The lease may have ended by then.
+/// The TTL of a lease that had ended in the source before the standby got its keys. Their deletion is still to come.
 pub const PLACEHOLDER_TTL_S: i64 = 60;
 
 /// A forced promotion must stay far below the highest revision that a checkpoint may have.
@@ -30,7 +31,26 @@ impl pb::StandbyState {
     }
 }
 
+impl pb::StandbyRequest {
+    pub(crate) fn cluster_version_min(&self) -> u64 {
+        match self.change {
+            Some(StandbyChange::Seed(_) | StandbyChange::Lapse(_)) => STANDBY_HEALING_SINCE,
+            _ => STANDBY_SINCE,
+        }
+    }
+
+    pub(super) fn changes_keys(&self) -> bool {
+        matches!(self.change, Some(StandbyChange::Revision(_) | StandbyChange::Seed(_)))
+    }
+}
+
 impl StoreView {
+    /// Returns whether the cluster is a standby in the middle of a gap. Its source never had these keys together.
+    #[doc(hidden)]
+    pub fn is_seeding(&self) -> bool {
+        self.store.is_seeding()
+    }
+
     /// Returns the state of a standby, or `None` for any other cluster.
     #[doc(hidden)]
     pub fn standby(&self) -> Option<&pb::StandbyState> {
@@ -47,6 +67,10 @@ impl StoreView {
 impl Store {
     pub(crate) fn standby(&self) -> Option<&pb::StandbyState> {
         self.standby.as_deref().filter(|state| !state.is_promoted)
+    }
+
+    fn is_seeding(&self) -> bool {
+        self.standby().and_then(|state| state.gap.as_ref()).is_some_and(|gap| self.mvcc.revision() < gap.until)
     }
 
     /// Makes a restored state that of a standby. Leases lose their checkpoints, because it sees no keepalives.
@@ -78,7 +102,19 @@ impl Store {
         let change = request.change.as_ref().ok_or(Status::UnknownMethod)?;
         let here = pb::TakeoverPoint { takeover: state.takeover, revision: self.mvcc.revision() };
         let follows = state.stop_reason.is_empty();
+        let is_whole = !self.is_seeding();
         match change {
+            StandbyChange::Seed(part) if follows && part.after == here.revision => {
+                self.write_seed(part)?;
+                state.gap.clone_from(&part.gap);
+                state.bumps.clone_from(&part.bumps);
+                state.equal_revision = 0;
+                state.is_drained = false;
+            }
+            StandbyChange::Lapse(reason) => state.lapse.clone_from(reason),
+            StandbyChange::Revision(_) | StandbyChange::Drain(_) | StandbyChange::Force(_) if !is_whole => {
+                return Err(Status::StandbyOutdated);
+            }
             StandbyChange::Revision(next) if follows && next.revision == here.revision + 1 => {
                 self.write_revision(next)?;
                 // The source has made a revision, so it was not fenced.
@@ -134,15 +170,43 @@ impl Store {
                 self.leases.detach(&kv.key, deleted.lease());
                 continue;
             }
-            if kv.lease != 0 && self.leases.get(LeaseId(kv.lease)).is_none() {
-                self.leases.grant(LeaseId(kv.lease), PLACEHOLDER_TTL_S, self.applied.next()).expect("its ID is free");
-            }
+            self.provide_lease(LeaseId(kv.lease));
             let put =
                 pb::PutRequest { key: kv.key.clone(), value: kv.value.clone(), lease: kv.lease, ..Default::default() };
             self.put(&Put::from(&put), Asker::IsElsewhere);
         }
         self.mvcc.commit();
         Ok(())
+    }
+
+    fn provide_lease(&mut self, id: LeaseId) {
+        if id.0 != 0 && self.leases.get(id).is_none() {
+            self.leases.grant(id, PLACEHOLDER_TTL_S, self.applied.next()).expect("its ID is free");
+        }
+    }
+
+    /// Writes what is left of several revisions, and compacts at the last. The deletions, whose revisions are unknown,
+    /// go into the first. No watcher sees them there, because that revision is compacted at once.
+    fn write_seed(&mut self, part: &pb::SeedPart) -> Result<(), Status> {
+        let versions = versions_of(part).ok_or(Status::StandbyDiverged)?;
+        let (first, later) = versions.split_at(versions.partition_point(|it| it.at.revision == part.after + 1));
+        first.iter().for_each(|version| self.write_version(version));
+        let mut at = first.last().map_or(Position::first_of(part.after + 1), |last| last.at.next());
+        for key in &part.deleted {
+            if self.mvcc.get(key, ReadAt::Latest).is_some() {
+                self.write_version(&Contents::tombstone(key, at));
+                at = at.next();
+            }
+        }
+        later.iter().for_each(|version| self.write_version(version));
+        self.mvcc.bump_and_compact(part.revision - part.after);
+        Ok(())
+    }
+
+    fn write_version(&mut self, version: &Contents<'_>) {
+        self.provide_lease(LeaseId(version.lease));
+        let former_lease = self.mvcc.append(version, None).map_or(0, |former| former.lease());
+        self.leases.attach(version.key, former_lease, version.lease);
     }
 
     /// Returns whether each put gets the version and the create revision of its event, and each deleted key exists.
@@ -179,4 +243,24 @@ impl Store {
             }
         }
     }
+}
+
+/// Returns the versions of a part, or `None` unless they are valid, in order and within the part.
+fn versions_of(part: &pb::SeedPart) -> Option<Vec<Contents<'_>>> {
+    let until = part.gap.as_ref()?.until;
+    let mut last = Position::last_of(part.after);
+    let mut versions = Vec::new();
+    for pb::SeedVersion { kv, sub } in &part.versions {
+        let kv = kv.as_ref()?;
+        let at = Position { revision: kv.mod_revision, sub: *sub };
+        let is_put = kv.version > 0 && (1..=at.revision).contains(&kv.create_revision);
+        // The deletions need sub-revisions, too.
+        let is_placed = last < at && at.revision <= part.revision && at.sub < u32::MAX / 2;
+        if kv.key.is_empty() || !is_placed || !is_put && kv.version != 0 {
+            return None;
+        }
+        last = at;
+        versions.push(if is_put { Contents::of(kv, at) } else { Contents::tombstone(&kv.key, at) });
+    }
+    (part.after + 2 <= part.revision && part.revision <= until && until < BUMPED_REVISION_MAX).then_some(versions)
 }

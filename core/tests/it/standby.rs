@@ -1,12 +1,10 @@
 //! A standby of three members, which the tests feed as the server would (contract, section 1.8).
 
-use std::collections::BTreeSet;
-
 use detcd_core::StoreView;
 use detcd_core::api::{Caller, ReadRequest, Request, Response, Status, read};
-use detcd_core::backup::{BackupWriter, seed_standby, users_of_backup, write_member};
+use detcd_core::backup::{BackupWriter, CatchUp, CatchUpError, seed_standby, users_of_backup, write_member};
 use detcd_core::proto::etcdserverpb::{self as pb, StandbyChange};
-use detcd_core::standby::{KnownLeases, compare};
+use detcd_core::standby::{compare, lease_changes, trouble};
 use detcd_core::state_machine::PLACEHOLDER_TTL_S;
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 use detcd_core::types::{LeaseId, Term};
@@ -68,7 +66,8 @@ impl Pair {
     fn write(&mut self, request: Request) -> pb::SourceRevision {
         self.source.ask(0, request).unwrap();
         let view = self.source.node(0).view();
-        pb::SourceRevision { revision: view.revision(), events: view.events_since(view.revision()).collect() }
+        let events = view.events_since(view.revision()).collect();
+        pb::SourceRevision { revision: view.revision(), events, written_after_ms: 0 }
     }
 
     fn copy(&mut self, request: Request) {
@@ -83,6 +82,23 @@ impl Pair {
             panic!("no hash");
         };
         compare(&self.view(), &hash).map(|compared| compared.is_equal)
+    }
+
+    fn compact_source(&mut self) {
+        let revision = self.source.node(0).view().revision();
+        self.source.ask(0, Request::Compact(pb::CompactionRequest { revision, physical: false })).unwrap();
+    }
+
+    /// Commits up to `count_max` of the smallest changes from a snapshot of the source.
+    fn catch_up(&mut self, count_max: usize) -> Result<(), CatchUpError> {
+        with_backup(self.source.node(0).view(), |read| {
+            let mut plan = CatchUp::plan(read, &self.view())?;
+            for _ in 0..count_max {
+                let Some(changes) = plan.next_changes(read, 1)? else { break };
+                changes.into_iter().for_each(|change| self.change(change).unwrap());
+            }
+            Ok(())
+        })
     }
 
     fn point(&mut self) -> pb::TakeoverPoint {
@@ -156,20 +172,14 @@ fn a_lease_gets_its_ttl_from_the_source_and_ends_only_without_keys() {
     pair.copy(leased("k", 2));
     assert_eq!(pair.view().lease_ttl_s(LeaseId(2)), Some(PLACEHOLDER_TTL_S));
     let revocation = pair.write(Request::LeaseRevoke(pb::LeaseRevokeRequest { id: 1 }));
-    let listed = BTreeSet::from([LeaseId(2), LeaseId(3)]);
-    let mut known = KnownLeases::default();
-    known.take_list(&pair.view(), &listed);
-    assert_eq!(known.unknown(&pair.view(), &listed), listed);
-    for id in listed {
-        known.take_ttl(id, &pb::LeaseTimeToLiveResponse { granted_ttl: 900, ..Default::default() });
-    }
-    let changes = known.changes(&pair.view(), 10).unwrap();
+    let reported = [(LeaseId(1), None), (LeaseId(2), Some(900)), (LeaseId(3), Some(900))];
+    let changes = lease_changes(&pair.view(), reported).remove(0);
     pair.change(StandbyChange::Leases(pb::SourceLeases { ended: vec![1], ..changes })).unwrap();
     let ttls = |view: StoreView| [1, 2, 3].map(|id| view.lease_ttl_s(LeaseId(id)));
     assert_eq!(ttls(pair.view()), [Some(5), Some(900), Some(900)]);
-    assert_eq!(known.changes(&pair.view(), 10), None);
+    assert_eq!(lease_changes(&pair.view(), reported), []);
     pair.change(StandbyChange::Revision(revocation)).unwrap();
-    let changes = known.changes(&pair.view(), 10).unwrap();
+    let changes = lease_changes(&pair.view(), reported).remove(0);
     pair.change(StandbyChange::Leases(changes)).unwrap();
     assert_eq!(ttls(pair.view()), [None, Some(900), Some(900)]);
 }
@@ -246,4 +256,55 @@ fn a_forced_promotion_bumps_the_revision_and_compacts_there() {
 #[test]
 fn no_entry_of_a_standby_is_proposed_before_cluster_version_7() {
     assert_eq!(Pair::new(Some(6)).change(StandbyChange::NextTakeover(())), Err(Status::NotCapable));
+}
+
+#[test]
+fn a_standby_serves_nothing_in_the_middle_of_a_gap_and_crosses_it_also_from_a_later_snapshot() {
+    let mut pair = Pair::new(None);
+    (0..20).for_each(|number| pair.copy(put(&format!("old{number}"))));
+    let after = pair.view().revision();
+    let range = pb::DeleteRangeRequest { key: "old1".into(), range_end: "old2".into(), prev_kv: false };
+    pair.write(Request::DeleteRange(range));
+    (0..300).for_each(|number| _ = pair.write(put(&format!("{}{}", ["old", "new"][number % 2], number / 6))));
+    pair.write(put("seeded"));
+    pair.compact_source();
+    pair.catch_up(20).unwrap();
+    assert!(pair.view().is_seeding() && trouble(&pair.view()).is_some_and(|it| it.contains("SEEDING AGAIN")));
+    let read = Request::Range(pb::RangeRequest { key: "old0".into(), serializable: true, ..Default::default() });
+    assert_eq!(pair.standby.ask(0, read.clone()), Err(Status::Standby));
+    let point = pair.point();
+    for change in [StandbyChange::Force(1_000), StandbyChange::Drain(point)] {
+        assert_eq!(pair.change(change), Err(Status::StandbyOutdated));
+    }
+    (0..3).for_each(|at| pair.standby.kill(at));
+    (0..3).for_each(|at| pair.standby.open(at));
+    pair.write(Request::DeleteRange(pb::DeleteRangeRequest { key: "new0".into(), ..Default::default() }));
+    pair.compact_source();
+    let until = pair.source.node(0).view().revision();
+    pair.write(put("later"));
+    pair.catch_up(usize::MAX).unwrap();
+    let gap = pair.view().standby().unwrap().gap.clone().unwrap();
+    assert_eq!((gap.after, gap.until, pair.compare()), (after, until, Ok(true)));
+    assert!(pair.standby.ask(0, read).is_ok() && pair.view().lease(LeaseId(1)).is_none_or(|it| it.keys.is_empty()));
+}
+
+#[test]
+fn a_source_that_has_lost_a_write_and_compacted_seeds_no_standby() {
+    let mut pair = Pair::new(None);
+    pair.copy(put("k"));
+    let mut lost = pair.write(put("other"));
+    let kv = lost.events[0].kv.as_mut().unwrap();
+    kv.value = "only the standby has this".into();
+    pair.change(StandbyChange::Revision(lost)).unwrap();
+    (0..3).for_each(|_| _ = pair.write(put("k")));
+    pair.compact_source();
+    assert!(matches!(pair.catch_up(1), Err(CatchUpError::Stop(why)) if why.contains("went back")));
+}
+
+#[test]
+fn a_standby_neither_seeds_again_nor_records_a_lapse_before_cluster_version_8() {
+    let mut pair = Pair::new(Some(7));
+    for change in [StandbyChange::Seed(Default::default()), StandbyChange::Lapse("it lags".into())] {
+        assert_eq!(pair.change(change), Err(Status::NotCapable));
+    }
 }

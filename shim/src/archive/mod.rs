@@ -159,6 +159,7 @@ impl Prepared {
             poll_interval,
             demands,
             errors: BTreeMap::new(),
+            unfollowed_since: None,
         };
         host.dedicated_with_io("archive", async move {
             let mut dropped = stops.clone();

@@ -1,13 +1,14 @@
 //! Executes the archiver's requests, and reports its findings.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use detcd_core::Instant;
 use detcd_core::archive::{Archiver, Backlog, Event, Health, MemberState, Page, Reply, Request};
 use detcd_core::encryption::Keyring;
+use detcd_core::{Instant, standby};
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
@@ -41,6 +42,8 @@ pub(super) struct Task {
     pub demands: Demands,
     /// For each kind of request that fails, the last error and when one was logged.
     pub errors: BTreeMap<&'static str, (String, Option<Instant>)>,
+    /// Since when the cluster has been a standby that does not follow its source.
+    pub unfollowed_since: Option<Instant>,
 }
 
 /// Where the requests go.
@@ -186,7 +189,13 @@ impl Task {
             );
         }
         self.archiver.take_events().into_iter().for_each(|event| self.report(event));
-        self.metrics.set(health, self.archiver.restorable(), lag, bytes);
+        let restorable = self.archiver.restorable();
+        let vouched = restorable.filter(|_| health.is_restorable()).map_or(0, |point| point.revision);
+        self.calls.published().archived_revision.store(vouched, Ordering::Relaxed);
+        self.unfollowed_since = standby::trouble(member.view).map(|_| self.unfollowed_since.unwrap_or(now));
+        let lag = self.unfollowed_since.map_or(lag, |since| lag.max(now.since(since)));
+        let is_stale = self.unfollowed_since.is_some() && health.is_restorable();
+        self.metrics.set(if is_stale { Health::NotFollowing } else { health }, restorable, lag, bytes);
         is_planned
     }
 

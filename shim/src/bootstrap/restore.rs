@@ -12,7 +12,7 @@ use crate::os::durable;
 use crate::os::fs::fs;
 use crate::os::host::Host;
 use crate::recovery::restore::{restore_with, write_seed};
-use crate::standby::{self, Snapshot};
+use crate::standby::{self, Scratch, Snapshot};
 
 /// The directory within the data directory that is restored first. It becomes the member's with one rename, so that an
 /// interrupted restore never looks like an empty cluster.
@@ -34,11 +34,14 @@ pub(crate) async fn before_bootstrap(config: &Config, host: &Host) -> Result<(),
 /// Seeds the data directory of a member that would otherwise bootstrap, if it is a standby.
 pub(crate) async fn seed_standby(config: &Config, host: &Host) -> Result<(), String> {
     let Some(settings) = &config.standby else { return Ok(()) };
-    let endpoints = standby::endpoints(host, settings)?;
+    let endpoints = standby::source::endpoints(host, settings)?;
     let seed = async {
         let (client, status) = standby::source::connect(&endpoints, None).await?;
+        if config.may_expose_source() && !client.auth_status().await?.enabled {
+            return Err(standby::EXPOSES_SOURCE.into());
+        }
         tracing::info!(source = %client.url, bytes = status.db_size, "fetching the standby's seed");
-        let snapshot = Snapshot::fetch(host, config, &client).await?;
+        let snapshot = Snapshot::fetch(&endpoints, &client, &Scratch::of(config)).await?;
         let source = ClusterId(status.header.unwrap_or_default().cluster_id);
         let term = Term(status.raft_term);
         let write = move |config: &Config| write_seed(config, &|offset, len| snapshot.read(offset, len), source, term);

@@ -4,10 +4,11 @@
 //! member, all requests that change keys or leases. Reads and changes of users and members go on. In 3.5, raising or
 //! clearing NOSPACE replaces the applier, and lifts the fence although the alarm stays listed. So the fence is probed.
 
+use std::collections::BTreeSet;
+
 use detcd_core::api::Status;
-use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
-use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
-use detcd_core::types::Revision;
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::types::{LeaseId, Revision};
 
 use crate::client::{CallError, Client, Endpoints};
 use crate::os::urls::Url;
@@ -20,17 +21,7 @@ pub(super) struct Standing {
     /// Whether authentication is enabled, and its revision. etcd 3.4 does not report them.
     pub auth: Option<(bool, u64)>,
     pub members: Vec<pb::Member>,
-}
-
-/// Raises or clears the fence with this member ID, or lists the alarms of all kinds.
-pub(super) async fn change_alarm(
-    client: &Client,
-    action: AlarmAction,
-    member_id: u64,
-) -> Result<Vec<pb::AlarmMember>, CallError> {
-    let kind = if action == AlarmAction::Get { AlarmType::None } else { AlarmType::Corrupt };
-    let request = pb::AlarmRequest { action: action.into(), member_id, alarm: kind.into() };
-    Ok(client.call::<pb::AlarmResponse>("Maintenance/Alarm", &request).await?.alarms)
+    pub leases: BTreeSet<LeaseId>,
 }
 
 /// Returns whether a member rejects writes. The probe goes through the log, so the member has then applied the fence.
@@ -50,7 +41,13 @@ pub(super) async fn standing(client: &Client) -> Result<Standing, CallError> {
     };
     let mut members = client.members().await?.members;
     members.sort_by_key(|member| member.id);
-    Ok(Standing { cluster_id: header.cluster_id, revision: header.revision, auth, members })
+    Ok(Standing {
+        cluster_id: header.cluster_id,
+        revision: header.revision,
+        auth,
+        members,
+        leases: client.leases().await?,
+    })
 }
 
 /// Connects to each voter, through the given endpoints or else its advertised URLs. Also returns the others.
@@ -89,7 +86,7 @@ pub(super) async fn connect_voters(
     }
 }
 
-/// Checks that every member rejects writes and has the same revision, and returns the state of the cluster.
+/// Checks that every member rejects writes and has the same revision and leases, and returns the state of the cluster.
 pub(super) async fn fenced_standing(voters: &[Client]) -> Result<Standing, String> {
     for voter in voters {
         if !rejects_writes(voter).await? {
@@ -101,6 +98,8 @@ pub(super) async fn fenced_standing(voters: &[Client]) -> Result<Standing, Strin
         let revision = voter.current().await?.revision;
         if revision != standing.revision {
             return Err(other_data(voter, &voters[0], &format!("revision {revision} against {}", standing.revision)));
+        } else if let Some(lease) = voter.leases().await?.symmetric_difference(&standing.leases).next() {
+            return Err(other_lease(voter, &voters[0], *lease));
         }
     }
     Ok(standing)
@@ -109,4 +108,8 @@ pub(super) async fn fenced_standing(voters: &[Client]) -> Result<Standing, Strin
 /// Describes two members of one cluster that have diverged.
 pub(super) fn other_data(member: &Client, other: &Client, difference: &str) -> String {
     format!("{} has other data than {} ({difference}); repair that cluster first", member.url, other.url)
+}
+
+pub(super) fn other_lease(member: &Client, other: &Client, lease: LeaseId) -> String {
+    other_data(member, other, &format!("only one has the lease {:016x}", lease.0))
 }

@@ -4,20 +4,20 @@
 //! that the fence does not stop is compared again after the fetch.
 
 use std::path::Path;
+use std::time::Duration;
 
 use detcd_core::api::{ReadRequest, Response, Status, read};
 use detcd_core::backup::{RESTORE_BUMP, Restored, Revisions, Source, hash_kv_in_etcd, restore_with_warnings};
-use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
 use detcd_core::standby::takeover::Fence;
 use detcd_core::standby::takeover::MIGRATION_FENCE_ID;
 use detcd_core::types::{ClusterId, NodeId, Revision, Term};
 use detcd_core::{Member, NodeConfig, StoreView};
 use futures_util::StreamExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use prost::Message as _;
 
-use super::fence::{Standing, change_alarm, connect_voters, fenced_standing, rejects_writes, standing};
+use super::fence::{Standing, connect_voters, fenced_standing, rejects_writes, standing};
 use crate::client::{CallError, Client, Endpoints};
 pub use crate::config::arguments::Migrate;
 use crate::disk::value_files::for_tool;
@@ -28,10 +28,14 @@ use crate::os::durable;
 use crate::os::fs::{File, OpenMode, fs};
 use crate::os::host::Host;
 use crate::os::terminal::say;
+use crate::os::urls::Url;
 use crate::recovery::examined::Examined;
 use crate::recovery::newest::{Selection, names};
 use crate::recovery::point_in_time::save;
 use crate::recovery::restore::check_checksum;
+use crate::standby::source::other_endpoints;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Migrates, or undoes a migration. Returns the next steps, or a one-line error.
 pub fn migrate(args: &Migrate) -> Result<String, String> {
@@ -56,16 +60,15 @@ async fn perform(host: &Host, args: &Migrate) -> Result<String, String> {
     }
 }
 
-/// Raises, clears or lists the fence. Returns the CORRUPT alarms of the response.
-async fn alarm(client: &Client, action: AlarmAction) -> Result<Vec<pb::AlarmMember>, CallError> {
-    let mut alarms = change_alarm(client, action, MIGRATION_FENCE_ID).await?;
+async fn corrupt_alarms(client: &Client) -> Result<Vec<pb::AlarmMember>, CallError> {
+    let mut alarms = client.alarms().await?;
     alarms.retain(|alarm| alarm.alarm() == AlarmType::Corrupt);
     Ok(alarms)
 }
 
 async fn begin(endpoints: &Endpoints, file: &Path) -> Result<String, String> {
     let (voters, unreached) = connect_voters(endpoints, &endpoints.connect_any().await?).await?;
-    let alarms = alarm(&voters[0], AlarmAction::Get).await?;
+    let alarms = corrupt_alarms(&voters[0]).await?;
     if alarms.iter().any(|alarm| Fence::of(alarm).is_some()) {
         return Err("a takeover has fenced this cluster; finish it, or run `detcd takeover --undo`".into());
     } else if let Some(real) = alarms.iter().find(|alarm| alarm.member_id != MIGRATION_FENCE_ID) {
@@ -80,18 +83,21 @@ async fn begin(endpoints: &Endpoints, file: &Path) -> Result<String, String> {
     }
     let part = file.with_added_extension("part");
     let opened = fs().open(&part, OpenMode::Truncate).map_err(cannot_write(&part))?;
+    // A request for the fence that has failed may still arrive.
+    let mut is_raised = false;
     let result = async {
         if is_repeated && !rejects_writes(&voters[0]).await? {
-            alarm(&voters[0], AlarmAction::Deactivate).await?;
+            voters[0].clear_fence(MIGRATION_FENCE_ID).await?;
         }
-        alarm(&voters[0], AlarmAction::Activate).await?;
+        voters[0].raise_fence(MIGRATION_FENCE_ID).await?;
+        is_raised = true;
         fetch_and_save(endpoints, &voters, &opened, file).await
     };
     let result = result.await;
     drop(fs().remove_file(&part));
     let (standing, mut warnings) = match result {
         Ok(done) => done,
-        Err(why) if !is_repeated && alarm(&voters[0], AlarmAction::Deactivate).await.is_ok() => {
+        Err(why) if !is_repeated && voters[0].clear_fence(MIGRATION_FENCE_ID).await.is_ok() && is_raised => {
             return Err(format!("{why}; the cluster accepts writes again"));
         }
         Err(why) if why.ends_with(Status::PermissionDenied.message()) => {
@@ -180,7 +186,7 @@ async fn compare_hashes(
     };
     let mut backup = if is_exact { "and so has the backup" } else { "but the backup differs as the warnings say" };
     for (number, voter) in voters.iter().enumerate() {
-        let hash = voter.call::<pb::HashKvResponse>("Maintenance/HashKV", &request).await?.hash;
+        let hash = voter.hash_kv(0).await?.hash;
         // etcd's hash may cover more than the keys. Finding that takes another pass over the snapshot.
         if number == 0 && expected.is_some_and(|own| own != hash) {
             expected = Some(hash_kv_in_etcd(&etcd_files::reader(snapshot), view).map_err(|error| error.to_string())?);
@@ -227,7 +233,7 @@ fn next_steps(standing: &Standing, file: &Path) -> String {
 
 async fn undo(endpoints: &Endpoints, args: &Migrate) -> Result<String, String> {
     let client = endpoints.connect_any().await?;
-    if alarm(&client, AlarmAction::Get).await?.iter().all(|alarm| alarm.member_id != MIGRATION_FENCE_ID) {
+    if corrupt_alarms(&client).await?.iter().all(|alarm| alarm.member_id != MIGRATION_FENCE_ID) {
         let status: pb::StatusResponse = client.call("Maintenance/Status", &pb::StatusRequest {}).await?;
         return match status.detcd {
             Some(_) => Err(format!("{} is detcd, and not fenced; stop it, and start the old members", client.url)),
@@ -235,6 +241,7 @@ async fn undo(endpoints: &Endpoints, args: &Migrate) -> Result<String, String> {
         };
     }
     let old = standing(&client).await?;
+    check_stopped(endpoints, &old).await?;
     let last = match args.new_dirs.is_empty() {
         true => "a new cluster was not checked for writes, and must stay stopped",
         false => {
@@ -242,8 +249,26 @@ async fn undo(endpoints: &Endpoints, args: &Migrate) -> Result<String, String> {
             "delete the backup and the new data directories"
         }
     };
-    alarm(&client, AlarmAction::Deactivate).await?;
+    client.clear_fence(MIGRATION_FENCE_ID).await?;
     Ok(format!("the old cluster accepts writes again, from revision {}; {last}\n", old.revision))
+}
+
+/// Fails while a member of another cluster answers at the URL of an old one. The old members that run are a quorum, but
+/// need not be all.
+async fn check_stopped(endpoints: &Endpoints, old: &Standing) -> Result<(), String> {
+    let others = other_endpoints(endpoints, old.members.iter().flat_map(|member| &member.client_ur_ls));
+    let ask = async |url: &Url| {
+        // Without a user, because a login needs a quorum.
+        let client = endpoints.anonymous().connect(url).await.ok()?;
+        let found = match client.history().await {
+            Some(history) => history.cluster_id.0,
+            None => client.status().await.ok()?.header?.cluster_id,
+        };
+        (found != old.cluster_id).then(|| format!("{url} belongs to the new cluster {found:x}; stop its members first"))
+    };
+    let urls = endpoints.urls.iter().chain(&others.urls);
+    let answers = join_all(urls.map(|(_, url)| endpoints.host.within(PROBE_TIMEOUT, ask(url)))).await;
+    answers.into_iter().flatten().flatten().next().map_or(Ok(()), Err)
 }
 
 /// Checks that the new members' directories have every acknowledged entry, and that none has changed keys or users.

@@ -229,4 +229,11 @@ pub struct Takeover {
     pub undoes: bool,
     /// Whether to promote without a fence.
     pub is_forced: bool,
+    /// The kinds of differences between the standby and its source that do not stop the takeover.
+    pub accepted: Vec<String>,
+}
+
+impl Takeover {
+    /// The values of `--accept`.
+    pub(crate) const DIFFERENCES: [&str; 4] = ["addresses", "tls", "authentication", "limits"];
 }

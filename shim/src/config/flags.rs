@@ -289,10 +289,12 @@ flags! {
          --initial-cluster copies the source's data, and the others join. Has no effect after `detcd takeover`";
     "standby-user", "", "A user of the source with the root role, as name:password";
     "standby-password", "", "The password, if --standby-user is only a name";
+    "standby-password-file", "", "Path to a file with that password, which may change while the member runs";
     "standby-cacert", "", "Path to the PEM CA certificates that verify the source";
     "standby-cert", "", "Path to the PEM client certificate for the source";
     "standby-key", "", "Path to the private key for --standby-cert";
-    "standby-compare-interval", "5m0s", "Time between comparisons of HashKV with the source";
+    "standby-compare-interval", "5m0s",
+        "Time between comparisons of HashKV with the source. The default grows to 200 times a hash's duration";
     "takeover-listen-urls", "",
         "Additional client URLs to listen on after a takeover, usually the URLs of the etcd on this machine";
     "record", "",

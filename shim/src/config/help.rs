@@ -146,18 +146,21 @@ pub(super) const SUBCOMMANDS: [Subcommand; 10] = [
     Promote a standby (--standby-of) in place of its source, without losing a write. Repeat it after an interruption.",
         flags: "
   --stop-command ''
-    A shell command that kills all members of the source with SIGKILL, and keeps them from restarting.
+    A shell command that kills all members of the source with SIGKILL, and keeps them from restarting. It cannot prompt.
   --dry-run 'false'
     Check the conditions, and change nothing in the source.
   --undo 'false'
     Call off a takeover that has not promoted the standby, and let the source accept writes again.
   --force 'false'
     Promote although the source is lost. Writes may be lost, and watchers have to list again.
+  --accept ''
+    Differences between the standby and the source that are intended: addresses, tls, authentication or limits.
   --source-endpoints ''
     The client URLs of the source. The default is the standby's --standby-of. --endpoints names the standby, and the
     other connection flags apply to both.
   --timeout '30s'
-    How long the source may take to stop, and the standby to listen on its --takeover-listen-urls.
+    How long the stop command may run, the source may take to stop, and the standby to listen on its
+    --takeover-listen-urls.
 ",
         member_flags: &[],
         is_client: true,

@@ -314,6 +314,7 @@ fn takeover(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Res
             "source-endpoints" => args.source_endpoints = Some(given.text("source-endpoints", "Client URLs")?),
             "stop-command" => args.stop_command = Some(given.text("stop-command", "Shell command")?),
             "timeout" => args.timeout = given.timeout()?,
+            "accept" => args.accepted.extend(given.text("accept", "Differences")?.split(',').map(String::from)),
             "dry-run" => args.is_dry_run = given.switch("dry-run")?,
             "undo" => args.undoes = given.switch("undo")?,
             "force" => args.is_forced = given.switch("force")?,

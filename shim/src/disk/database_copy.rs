@@ -76,7 +76,7 @@ impl Copier {
                 let is_due = is_last || is_erasing || own.now() >= due_at;
                 let view = is_due.then(|| published.view()).filter(|view| view.applied() > copied);
                 let mut is_current = view.is_none();
-                if let Some(view) = view.filter(|view| !view.is_unloaded()) {
+                if let Some(view) = view.filter(|view| !view.is_unloaded() && !view.is_seeding()) {
                     let applied = view.applied();
                     let written = write(&dir, view, term, &published);
                     is_current = written.inspect_err(|error| log_failure(error, is_erasing)).is_ok();

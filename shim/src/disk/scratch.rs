@@ -54,3 +54,23 @@ impl ScratchFile {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::os::fs::{OpenMode, fs};
+
+    #[test]
+    fn an_encrypted_file_has_no_plaintext_and_is_read_at_any_offset() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("scratch");
+        let file = ScratchFile::new(fs().open(&path, OpenMode::CreateNew).unwrap(), Some([7; 32]));
+        let plain: Vec<u8> = b"secret value ".iter().copied().cycle().take(3 * PAGE_BYTES + 512).collect();
+        file.write(plain[..PAGE_BYTES].to_vec(), 0).unwrap();
+        file.write(plain[PAGE_BYTES..].to_vec(), PAGE_BYTES as u64).unwrap();
+        assert!(!std::fs::read(&path).unwrap().windows(6).any(|bytes| bytes == b"secret"));
+        for (offset, len) in [(0, plain.len()), (16, 64), (PAGE_BYTES - 1, 2), (PAGE_BYTES + 5, 2 * PAGE_BYTES + 507)] {
+            assert_eq!(file.read(offset as u64, len).unwrap(), plain[offset..][..len]);
+        }
+    }
+}

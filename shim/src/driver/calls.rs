@@ -71,6 +71,8 @@ pub struct Calls {
     pub budgets: Budgets,
     /// Whether clients are served only while authentication is enabled.
     pub requires_auth: bool,
+    /// The same for as long as the cluster is a standby, because its ports are more open than its source's.
+    pub(crate) may_expose_source: bool,
     /// Whether a stranded member closes and refuses gRPC connections.
     pub disconnects_when_stranded: bool,
 }
@@ -164,13 +166,15 @@ impl Calls {
             streams_free: Arc::new(Semaphore::new(budgets.watch_streams)),
             budgets,
             requires_auth: false,
+            may_expose_source: false,
             disconnects_when_stranded: false,
         }
     }
 
     /// Returns whether no client may be served, because authentication is required and not enabled.
     pub fn awaits_auth(&self) -> bool {
-        self.requires_auth && !self.published.auth_enabled()
+        let may_be_standby = |view: StoreView| view.standby().is_some() || view.applied().0 == 0;
+        (self.requires_auth || self.may_expose_source && may_be_standby(self.view())) && !self.published.auth_enabled()
     }
 
     /// Returns whether the member sends its clients away, because it is stranded.

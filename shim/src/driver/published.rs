@@ -1,6 +1,6 @@
 //! What the event loop publishes to other tasks and threads.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 
 use detcd_core::clones::{Presence, Twin};
@@ -37,6 +37,8 @@ pub struct Published {
     pub(crate) memory: Mutex<Option<MemoryStatus>>,
     /// How far a standby is behind its source, while this member is its leader.
     pub(crate) following: Mutex<Option<Following>>,
+    /// The newest revision that this member knows its archive to restore.
+    pub(crate) archived_revision: AtomicI64,
     /// Whether the store is loaded, and is not that of a standby before its drain.
     takes_over: watch::Sender<bool>,
     /// The clients that had to wait for their turn.
@@ -76,6 +78,7 @@ impl Published {
             usage: Mutex::default(),
             memory: Mutex::default(),
             following: Mutex::default(),
+            archived_revision: AtomicI64::new(0),
             takes_over: watch::Sender::default(),
             slowed: Slowed::default(),
             meetings: Default::default(),

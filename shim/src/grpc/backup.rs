@@ -84,6 +84,9 @@ impl Services {
         self.authorize_backup(&metadata, "snapshot").await?;
         self.await_acknowledged_writes().await?;
         let view = self.authorize_backup(&metadata, "snapshot").await?;
+        if view.is_seeding() {
+            return Err(status::to_grpc(api::Status::Standby));
+        }
         let take_slot = || {
             let permit = Arc::clone(&self.backups_free).try_acquire_owned();
             std::future::ready(permit.map_err(|_| api::Status::TooManyRequests))

@@ -11,6 +11,7 @@ use detcd_wire::grpc::{Code, Status};
 use super::status::to_grpc;
 use super::{CallMetadata, Services};
 use crate::driver::health;
+use crate::standby::preflight::Preflight;
 use crate::standby::{Standby, Work, propose};
 
 pub(crate) const TAKEOVER: &str = "/detcdpb.Standby/Takeover";
@@ -28,15 +29,24 @@ pub(crate) enum Step {
     Promote = 4,
     Force = 5,
     Compare = 6,
+    /// Changes nothing, and compares the member's settings with the source's.
+    Preflight = 7,
 }
 
 #[derive(prost::Message)]
 pub(crate) struct TakeoverRequest {
     #[prost(enumeration = "Step", tag = "1")]
     pub step: i32,
-    /// For `Drain` and `Promote`.
+    /// For `Drain` and `Promote`. `Next` and `Force` have the number that the command has last seen, so that they have no
+    /// effect if they arrive after a later step.
     #[prost(message, optional, tag = "2")]
     pub point: Option<pb::TakeoverPoint>,
+    /// For `Compare`.
+    #[prost(message, optional, tag = "3")]
+    pub hash: Option<pb::HashKvResponse>,
+    /// For `Preflight`, the client URLs that the source's voters advertise.
+    #[prost(string, repeated, tag = "4")]
+    pub source_urls: Vec<String>,
 }
 
 /// The member's state after the step.
@@ -45,7 +55,7 @@ pub(crate) struct TakeoverResponse {
     /// `None` if the cluster is not a standby.
     #[prost(message, optional, tag = "1")]
     pub state: Option<pb::StandbyState>,
-    /// After `Next`, the number that this very step has committed. A concurrent one may have raised that of `state`.
+    /// After `Next`, the number that this very step has committed, or 0 if another step has raised the number first.
     #[prost(uint64, tag = "2")]
     pub takeover: u64,
     #[prost(int64, tag = "3")]
@@ -75,6 +85,9 @@ pub(crate) struct TakeoverResponse {
     /// The number of values that the member knows to be damaged.
     #[prost(uint64, tag = "13")]
     pub damaged_values: u64,
+    /// After `Preflight`.
+    #[prost(message, optional, tag = "14")]
+    pub preflight: Option<Preflight>,
 }
 
 fn refusal(why: String) -> Status {
@@ -96,19 +109,30 @@ impl Services {
         let step = Step::try_from(request.step).map_err(|_| to_grpc(api::Status::UnknownMethod))?;
         let point = request.point.unwrap_or_default();
         let mut takeover = 0;
+        let mut preflight = None;
+        if matches!(step, Step::Report | Step::Next | Step::Force) {
+            health::read(&self.calls, false).await.map_err(to_grpc)?;
+        }
+        let current = self.calls.view().standby().map(|state| state.takeover);
+        let is_late = request.point.zip(current).is_some_and(|(point, current)| point.takeover < current);
         let mut commit =
             async |change| propose(&self.calls, change).await.map(|it| takeover = it.takeover).map_err(to_grpc);
         match step {
-            Step::Report => health::read(&self.calls, false).await.map_err(to_grpc)?,
+            Step::Report => {}
+            Step::Preflight => {
+                preflight = Some(self.standby_task()?.preflight(&request.source_urls).await.map_err(refusal)?);
+            }
+            Step::Next if is_late => {}
+            Step::Force if is_late => return Err(to_grpc(api::Status::StandbyOutdated)),
             Step::Next => commit(StandbyChange::NextTakeover(())).await?,
-            Step::Compare => self.demand(Work::Compare).await?,
+            Step::Compare => self.demand(Work::Compare(request.hash)).await?,
             Step::Prepare => self.demand(Work::Prepare).await?,
             Step::Drain => self.demand(Work::Drain(point)).await?,
             Step::Promote => commit(StandbyChange::Promote(point)).await?,
             Step::Force => commit(StandbyChange::Force(FORCED_BUMP)).await?,
         }
         let view = self.calls.view();
-        if step != Step::Report {
+        if !matches!(step, Step::Report | Step::Preflight) {
             let from = crate::os::socket::origin(metadata.credentials.address());
             tracing::info!(?step, from, revision = view.revision(), "took a step of a takeover");
         }
@@ -127,6 +151,7 @@ impl Services {
             is_listening: standby.is_some_and(|it| it.is_listening.load(Ordering::Relaxed)),
             is_promoted: view.standby().is_none() && view.takes_over(),
             damaged_values: self.calls.published().damaged_values.load(Ordering::Relaxed),
+            preflight,
         })
     }
 
@@ -143,8 +168,10 @@ impl Services {
 
     /// Checks that the source serves linearizable reads, if the member is a standby.
     pub(super) async fn source_answers(&self) -> Result<(), String> {
-        let Some(state) = self.calls.view().standby().cloned() else { return Ok(()) };
-        self.standby_task().map_err(|status| status.message.to_string())?.ask_source(&state).await.map(drop)
+        if self.calls.view().standby().is_none() {
+            return Ok(());
+        }
+        self.standby_task().map_err(|status| status.message.to_string())?.ask_source().await.map(drop)
     }
 
     fn standby_task(&self) -> Result<&Arc<Standby>, Status> {

@@ -55,6 +55,7 @@ use crate::os::environment::Limit;
 use crate::os::host::{Host, Task};
 use crate::os::urls::Url;
 use crate::peers::{Dialer, Links, Outboxes, probe_other_cluster};
+use crate::recovery::restore::write_former;
 use crate::standby::Standby;
 use crate::traces::{Exporting, Tracer};
 use crate::users::Users;
@@ -379,6 +380,7 @@ fn new_calls(config: &Config, host: &Host, node: &Handles, node_config: &NodeCon
     let timeout = node_config.request_timeout();
     let mut calls = Calls::new(host.clone(), inbox, published, timeout, node_config.calls_waiting_max);
     calls.requires_auth = config.accounts.is_some();
+    calls.may_expose_source = config.may_expose_source();
     calls.disconnects_when_stranded = config.disconnects_when_stranded;
     calls
 }
@@ -398,7 +400,8 @@ fn start_standby(
         tasks.push(calls.host().spawn(after_loading(calls.published().status(), task)));
         return Ok(None);
     };
-    let (standby, task) = Standby::new(calls, config, settings, register()).map_err(StartError::Standby)?;
+    let (standby, task) =
+        Standby::new(calls, config, settings, register(), write_former).map_err(StartError::Standby)?;
     services.serve_standby(Arc::clone(&standby));
     tasks.push(calls.host().spawn(after_loading(calls.published().status(), task)));
     Ok((!settings.takeover_urls.is_empty()).then_some(standby))

@@ -3,10 +3,10 @@
 use detcd_core::proto::etcdserverpb::StandbyState;
 use prometheus::{Gauge, IntCounter, IntGauge, Registry};
 
-use super::{add, counters, gauge, gauges};
+use super::{add, counter, counters, gauge, gauges};
 use crate::driver::member_status::Following;
 
-const STATES: [&str; 4] = ["following", "stopped", "drained", "promoted"];
+const STATES: [&str; 5] = ["following", "lapsed", "stopped", "drained", "promoted"];
 
 /// How far the standby is behind its source, and what it has proved.
 pub struct StandbyMetrics {
@@ -19,6 +19,9 @@ pub struct StandbyMetrics {
     pub equal: IntCounter,
     pub different: IntCounter,
     pub failed: IntCounter,
+    /// The snapshots that this member has fetched since its start, and the gaps that it has found in them.
+    pub snapshots: IntCounter,
+    pub gaps: IntCounter,
 }
 
 impl StandbyMetrics {
@@ -36,6 +39,8 @@ impl StandbyMetrics {
             equal: comparisons.with_label_values(&["equal"]),
             different: comparisons.with_label_values(&["different"]),
             failed: comparisons.with_label_values(&["failed"]),
+            snapshots: counter(registry, "detcd_standby_snapshots_total", "Number of snapshots of the source."),
+            gaps: counter(registry, "detcd_standby_gaps_total", "Number of times that it has seeded again."),
         }
     }
 
@@ -45,6 +50,7 @@ impl StandbyMetrics {
             None => "promoted",
             Some(state) if !state.stop_reason.is_empty() => "stopped",
             Some(state) if state.is_drained => "drained",
+            Some(state) if !state.lapse.is_empty() => "lapsed",
             Some(_) => "following",
         };
         STATES.iter().zip(&self.status).for_each(|(name, gauge)| gauge.set((*name == current).into()));

@@ -111,6 +111,9 @@ async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(
     if !serializable && status.leader == NodeId(0) {
         return Err("RAFT NO LEADER".into());
     }
+    if !serializable && let Some(why) = detcd_core::standby::trouble(&calls.view()) {
+        return Err(why);
+    }
     read(calls, serializable).await.map_err(|error| format!("RANGE ERROR:{error}"))
 }
 

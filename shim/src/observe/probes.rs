@@ -11,7 +11,7 @@ use axum::routing::any;
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb::AlarmType;
 use detcd_core::types::NodeId;
-use detcd_core::{Phase, Readiness, Standing};
+use detcd_core::{Phase, Readiness, Standing, standby};
 use detcd_wire::grpc::Status;
 use detcd_wire::{Answers, Body, Call, Messages, Method, Service};
 
@@ -30,12 +30,20 @@ enum Check {
     LinearizableRead,
     NonLearner,
     QuorumMember,
+    /// Only a standby has this one.
+    Following,
 }
 
 const LIVEZ: &str = "/livez";
 const LIVEZ_CHECKS: &[Check] = &[Check::SerializableRead];
-const READYZ_CHECKS: &[Check] =
-    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner, Check::QuorumMember];
+const READYZ_CHECKS: &[Check] = &[
+    Check::DataCorruption,
+    Check::SerializableRead,
+    Check::LinearizableRead,
+    Check::NonLearner,
+    Check::QuorumMember,
+    Check::Following,
+];
 
 impl Check {
     fn name(self) -> &'static str {
@@ -45,6 +53,7 @@ impl Check {
             Check::LinearizableRead => "linearizable_read",
             Check::NonLearner => "non_learner",
             Check::QuorumMember => "quorum_member",
+            Check::Following => "following",
         }
     }
 
@@ -63,6 +72,7 @@ impl Check {
             Check::LinearizableRead => read(false).await,
             Check::NonLearner if calls.is_learner() => Err("not supported for learner".into()),
             Check::NonLearner => Ok(()),
+            Check::Following => standby::trouble(&calls.view()).map_or(Ok(()), Err),
             Check::QuorumMember if calls.published().meetings.yields_service(calls.host().now()) => {
                 Err("other pods of the StatefulSet serve another cluster; delete the claims of the wrong one".into())
             }
@@ -99,7 +109,10 @@ pub fn with_probes(mut router: Router<Arc<Calls>>, metrics: &Metrics) -> Router<
 /// Runs the checks that `query` does not exclude. A member that is loading or catching up passes `/livez` and fails the
 /// other endpoints.
 async fn run(calls: &Calls, metrics: &Metrics, path: &str, checks: &[Check], query: &str) -> Response {
-    let is_excluded = |check: &Check| parameters(query).any(|part| part == ("exclude", check.name()));
+    let is_excluded = |check: &Check| {
+        parameters(query).any(|part| part == ("exclude", check.name()))
+            || *check == Check::Following && calls.view().standby().is_none()
+    };
     let status = calls.status();
     let is_behind = status.readiness == Readiness::CatchingUp && status.phase.takes_part();
     let not_yet = match status.phase {

@@ -125,6 +125,8 @@ pub enum Limit {
     WaitingBytes,
     /// The cost of the requests per second below which a member does not count as busy.
     BusyCost,
+    /// The backlog that a standby takes from a watch, and that it keeps in memory, in bytes.
+    StandbyBacklog,
 }
 
 /// A simulated TCP listener.

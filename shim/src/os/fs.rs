@@ -97,6 +97,11 @@ pub trait FileSystem: Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Returns the space that an ordinary user may still fill on the file system of `dir`, if that is known.
+    fn available_bytes(&self, _dir: &Path) -> Option<u64> {
+        None
+    }
+
     /// Returns the mtime in Unix milliseconds. A file system without one returns the ctime.
     fn modified_ms(&self, path: &Path) -> io::Result<u64> {
         Ok((self.metadata(path)?.changed_ns / 1_000_000).try_into().unwrap_or(0))

@@ -28,6 +28,10 @@ impl FileSystem for Os {
         Ok(Box::new(options.create_new(mode == OpenMode::CreateNew).open(path)?))
     }
 
+    fn available_bytes(&self, dir: &Path) -> Option<u64> {
+        rustix::fs::statvfs(dir).ok().map(|found| found.f_bavail.saturating_mul(found.f_frsize))
+    }
+
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         fs::read(path)
     }

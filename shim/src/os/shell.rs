@@ -4,6 +4,9 @@ use std::io;
 use std::path::Path;
 use std::process::Stdio;
 
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::process::Child;
+
 use super::environment;
 use super::fs::fs;
 
@@ -53,12 +56,55 @@ pub(crate) fn program(words: &[String]) -> tokio::process::Command {
     program
 }
 
-/// Runs a command that shares this process's output, and fails unless it succeeds. Dropping the future kills it.
-pub(crate) async fn run(command: &str) -> io::Result<()> {
-    let words = words(command, has_shell())?;
-    if let Some(environment) = environment::current() {
-        return environment.run_program(&words).map(drop);
+/// A command in a process group of its own, which shares this process's output. Dropping this kills the group.
+pub(crate) struct Running {
+    /// `None` in a simulation, where a command ends at once.
+    child: Option<Child>,
+    group: Option<Pid>,
+    /// A shell in the group that kills it if this process dies, because the terminal's signals do not reach the group.
+    guard: Option<Child>,
+}
+
+impl Running {
+    pub fn start(command: &str) -> io::Result<Running> {
+        let words = words(command, has_shell())?;
+        let mut running = Running { child: None, group: None, guard: None };
+        if let Some(environment) = environment::current() {
+            return environment.run_program(&words).map(|_| running);
+        }
+        if has_shell() {
+            let mut guard = program(&self::words("read -r _; kill -KILL 0", true)?);
+            guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+            running.guard = Some(guard.spawn()?);
+        }
+        let id_of = |child: &Child| child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+        running.group = running.guard.as_ref().and_then(id_of);
+        let child = program(&words).stdin(Stdio::null()).process_group(Pid::as_raw(running.group)).spawn()?;
+        running.group = running.group.or(id_of(&child));
+        running.child = Some(child);
+        Ok(running)
     }
-    let status = program(&words).stdin(Stdio::null()).kill_on_drop(true).status().await?;
-    if status.success() { Ok(()) } else { Err(io::Error::other(format!("failed with {status}"))) }
+
+    /// Waits for the command itself, and fails unless it succeeds.
+    pub async fn wait(&mut self) -> io::Result<()> {
+        let Some(child) = &mut self.child else { return Ok(()) };
+        let status = child.wait().await?;
+        if status.success() { Ok(()) } else { Err(io::Error::other(format!("failed with {status}"))) }
+    }
+
+    /// Leaves the processes that the command has put into the background running.
+    pub fn release(mut self) {
+        self.group = None;
+        if let Some(guard) = &mut self.guard {
+            drop(guard.start_kill());
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Some(group) = self.group {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+    }
 }

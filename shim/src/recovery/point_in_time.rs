@@ -7,8 +7,8 @@ use detcd_core::archive::{Archive, ReadError, Selected, Target};
 use detcd_core::backup::{BackupWriter, Inspected, RESTORE_BUMP, Revisions};
 use detcd_core::encryption::Keyring;
 use detcd_core::state_machine::PLACEHOLDER_TTL_S;
-use detcd_core::types::{NodeId, Revision, Term};
-use detcd_core::{Member, NodeConfig, StoreView};
+use detcd_core::types::{LeaseId, NodeId, Revision, Term};
+use detcd_core::{Member, NodeConfig, StoreView, standby};
 use sha2::{Digest as _, Sha256};
 
 use super::source_term::{SourceTerm, highest_in_archive};
@@ -102,27 +102,19 @@ pub(crate) fn from_archive(archive: &mut Archive<'_>, target: Target) -> Result<
     let problems = archive.problems();
     let mut warnings = Vec::from_iter(problems.iter().map(ToString::to_string));
     warnings.extend(archive.caveat().map(String::from));
-    warnings.extend(caveats_of_standby(&view, target));
+    warnings.extend(caveats_of_standby(&view));
     Ok(Archived { view, selected, warnings })
 }
 
 /// Returns the ways in which a state from a standby's archive may differ from the source's.
-fn caveats_of_standby(view: &StoreView, target: Target) -> Vec<String> {
-    let Some(state) = view.standby() else { return Vec::new() };
-    let mut caveats = Vec::new();
-    if state.differs || !state.stop_reason.is_empty() {
-        caveats.push(format!("it was archived by a {}", detcd_core::standby::describe(state)));
-    }
-    if matches!(target, Target::Time(_)) {
-        caveats.push(format!(
-            "a standby records when it got each revision; if it lagged or was down, the source was beyond revision {}",
-            view.revision()
-        ));
-    }
-    let leases = view.leases().filter(|id| view.lease_ttl_s(*id) == Some(PLACEHOLDER_TTL_S)).count();
+fn caveats_of_standby(view: &StoreView) -> Vec<String> {
+    let mut caveats = Vec::from_iter(standby::trouble(view).map(|why| format!("it was archived by a {why}")));
+    let is_doubtful = |id: &LeaseId| view.standby().is_some() && view.lease_ttl_s(*id) == Some(PLACEHOLDER_TTL_S);
+    let leases = view.leases().filter(is_doubtful).count();
     if leases > 0 {
         caveats.push(format!(
-            "{leases} lease(s) have a TTL of {PLACEHOLDER_TTL_S} s, which a standby assumes for a new lease at first"
+            "{leases} lease(s) have a TTL of {PLACEHOLDER_TTL_S} s, which a standby also gives to a lease that has \
+             ended before it got the keys"
         ));
     }
     caveats

@@ -115,6 +115,18 @@ pub(crate) fn write_seed(config: &Config, read: ReadAt<'_>, source: ClusterId, t
     Ok(warnings.iter().fold(done, |text, warning| format!("{text}\nwarning: {warning}")))
 }
 
+/// Creates the data directory of a sole member with the state that a standby is about to give up.
+pub(crate) fn write_former(config: &Config, view: &StoreView) -> Result<(), String> {
+    let target = TargetDir::claim(config)?;
+    let keys = Keys::load(Host::start(), config.encryption.as_ref(), false)?;
+    let encryption = keys.for_writing().map_err(|error| error.to_string())?;
+    let mut node = node_config(config);
+    node.members.retain(|member| member.id == node.node_id);
+    let state = backup::restore_view(view, &node, Revisions::default()).map_err(|error| error.to_string())?;
+    write_directory(config, &node, encryption, &state.view(), Term(0))?;
+    target.finish()
+}
+
 /// Returns the settings of the new member. The values that exceed its budget wait on its own disk.
 fn node_config(config: &Config) -> NodeConfig {
     let files = ValueFiles::of_tool(&config.data_dir, &config.data_dir);

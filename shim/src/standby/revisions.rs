@@ -1,107 +1,56 @@
-//! Copies the source's revisions from a watch into the log, and measures how far behind that is.
+//! Copies the source's revisions from a watch into the log.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::{self as pb, StandbyChange};
-use detcd_core::standby::Feed;
+use detcd_core::standby::{Feed, KnownLeases, costs};
 use detcd_core::types::Revision;
 use detcd_wire::grpc::Code;
-use futures_util::stream::{self, FuturesOrdered, StreamExt as _};
-use prost::Message as _;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 
+use super::queue::{Queue, Queued};
 use super::{Interruption, Session, own_error, propose};
-use crate::client::{CallError, Responses};
+use crate::client::CallError;
 
-/// The limits on the revisions that are proposed and not applied yet. One revision is always allowed.
-const IN_FLIGHT_MAX: usize = 1024;
-const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
+/// The limits on the revisions that are proposed together.
+const BATCH_MAX: usize = 1024;
+pub(super) const BATCH_BYTES: usize = 2 << 20;
 
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// A member of the source is given up if it serves no read for this long, or sends no revision although it has some.
-const STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The wait for a revision doubles up to this, in case a response takes long to build.
-const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(160);
-/// A longer response ends the session, and the next session asks for fragments until it has caught up.
+/// A longer response ends the session, and the next one begins with a snapshot.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// An idle source sends nothing, and the probes notice a dead one.
 const WATCH_TIMEOUT: Duration = Duration::from_hours(24);
-
-/// How a session watches, given how the sessions before it have ended.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Watching {
-    uses_fragments: bool,
-    revision_timeout: Duration,
-}
-
-impl Watching {
-    pub const FIRST: Watching = Watching { uses_fragments: false, revision_timeout: STALL_TIMEOUT };
-
-    /// Returns the settings for the session after an interruption.
-    pub fn after(self, interruption: &Interruption) -> Watching {
-        match interruption {
-            Interruption::TooLarge(_) => Watching { uses_fragments: true, revision_timeout: STALL_TIMEOUT_MAX },
-            Interruption::Stalled(_) => {
-                Watching { revision_timeout: STALL_TIMEOUT_MAX.min(self.revision_timeout * 2), ..self }
-            }
-            Interruption::Retry(_) | Interruption::Stop(_) => Watching::FIRST,
-        }
-    }
-}
+/// The shortest time between two rounds of calls for TTLs. A lock makes its lease unknown each time that it is released.
+const TTL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Session<'_> {
-    /// Opens a watch stream with one request.
-    pub(super) async fn watch(&self, request: &pb::WatchRequest) -> Result<Responses<pb::WatchResponse>, CallError> {
-        self.client
-            .stream("Watch/Watch", stream::iter([request.encode_to_vec()]).chain(stream::pending()).boxed())
-            .await
-    }
-
-    /// Proposes each revision as one entry, without waiting for the one before it.
-    pub(super) async fn copy_revisions(&self) -> Result<Infallible, Interruption> {
-        let (mut feed, request) = Feed::after(*self.applied.borrow(), self.watching.uses_fragments);
-        let mut responses = self.watch(&request).await?;
+    /// Passes the watch's revisions to the queue as soon as they arrive.
+    pub(super) async fn receive(&self, mut queue: Queue) -> Result<Infallible, Interruption> {
+        let (mut feed, request) = Feed::after(*self.received.borrow());
+        let mut responses = self.client.watch(&request).await?;
         responses.timeout = WATCH_TIMEOUT;
         responses.bytes_max = RESPONSE_BYTES_MAX;
         responses.received_bytes = Some(Arc::clone(&self.received_bytes));
-        let mut unproposed: VecDeque<pb::SourceRevision> = VecDeque::new();
-        let mut in_flight = FuturesOrdered::new();
-        let mut in_flight_bytes = 0;
-        // It takes effect after the revisions that have arrived before it.
-        let mut end = None;
         loop {
-            while in_flight.len() < IN_FLIGHT_MAX
-                && in_flight_bytes < IN_FLIGHT_BYTES_MAX
-                && let Some(next) = unproposed.pop_front()
+            let mut whole = Vec::new();
+            let mut result = self.take_response(&mut feed, responses.next().await, &mut whole);
+            let bytes_max = self.bytes_received() + BATCH_BYTES;
+            while result.is_ok()
+                && self.bytes_received() < bytes_max
+                && let Some(response) = responses.next().now_or_never()
             {
-                let revision = next.revision;
-                let bytes = next.encoded_len();
-                let proposal = propose(&self.standby.calls, StandbyChange::Revision(next));
-                in_flight.push_back(async move { (revision, bytes, proposal.await) });
-                in_flight_bytes += bytes;
+                result = self.take_response(&mut feed, response, &mut whole);
             }
-            if in_flight.is_empty()
-                && let Some(end) = end
-            {
-                return Err(end);
+            whole.iter_mut().for_each(|it| it.written_after_ms = self.last_seen_before(it.revision));
+            if let Some(last) = whole.last().map(|it| it.revision) {
+                queue.push(whole).await.map_err(Interruption::Missed)?;
+                self.received.send_replace(last);
             }
-            tokio::select! {
-                biased;
-                Some((revision, bytes, result)) = in_flight.next() => {
-                    in_flight_bytes -= bytes;
-                    self.take_outcome(revision, result.map(drop))?;
-                }
-                response = responses.next(), if unproposed.is_empty() && end.is_none() => {
-                    let mut whole = Vec::new();
-                    end = self.take_response(&mut feed, response, &mut whole).err();
-                    unproposed = whole.into();
-                }
-            }
+            result?;
         }
     }
 
@@ -111,21 +60,72 @@ impl Session<'_> {
         response: Result<Option<pb::WatchResponse>, CallError>,
         whole: &mut Vec<pb::SourceRevision>,
     ) -> Result<(), Interruption> {
+        let url = &self.client.url;
         let response = match response {
-            Err(error) if error.code == Code::ResourceExhausted => return Err(Interruption::TooLarge(error.into())),
-            response => response?,
+            Err(error) if error.code == Code::ResourceExhausted => return Err(Interruption::Missed(error.into())),
+            response => response?.ok_or_else(|| format!("{url}: the watch has ended"))?,
         };
-        let response = response.ok_or_else(|| format!("{}: the watch has ended", self.client.url))?;
-        let canceled = response.canceled.then(|| response.cancel_reason.clone());
+        if response.compact_revision > 0 {
+            return Err(Interruption::Missed(format!("{url} has compacted revisions that the standby lacks")));
+        } else if response.canceled {
+            return Err(format!("{url}: the watch was canceled: {}", response.cancel_reason).into());
+        }
+        // More than at the start, so that a session does not end for the writes of its first moments.
+        let is_costly = costs::scan_bytes_after(&response) / 2 > self.standby.backlog_bytes_max() as u64;
         feed.take(response, whole).map_err(Interruption::Stop)?;
-        canceled.map_or(Ok(()), |why| Err(format!("{}: the watch was canceled: {why}", self.client.url).into()))
+        if is_costly { Err(Interruption::Missed(format!("the watch of {url} has fallen far behind"))) } else { Ok(()) }
+    }
+
+    /// Proposes each revision as one entry, after the TTLs of its leases. Returns at the end of the queue.
+    pub(super) async fn copy(&self, mut queued: Queued) -> Result<(), Interruption> {
+        let host = self.standby.calls.host();
+        let mut leases = KnownLeases::default();
+        let mut may_ask_at = host.now();
+        loop {
+            let mut revisions = queued.take(BATCH_BYTES).await?;
+            if revisions.is_empty() {
+                return Ok(());
+            }
+            // A snapshot has brought the first ones.
+            revisions.retain(|it| it.revision > *self.applied.borrow());
+            let unknown = leases.take(&revisions);
+            if !unknown.is_empty() {
+                host.sleep(may_ask_at.since(host.now())).await;
+                self.copy_ttls(unknown).await?;
+                may_ask_at = host.now() + TTL_INTERVAL;
+            }
+            self.commit_all(revisions.into_iter().map(StandbyChange::Revision).collect()).await?;
+        }
+    }
+
+    /// Proposes the changes without waiting for each other, and waits until they are applied.
+    pub(super) async fn commit_all(&self, changes: Vec<StandbyChange>) -> Result<(), Interruption> {
+        let mut changes = changes.into_iter().peekable();
+        while changes.peek().is_some() {
+            let proposals = changes.by_ref().take(BATCH_MAX).map(|change| {
+                let revision = match &change {
+                    StandbyChange::Revision(next) => Some(next.revision),
+                    StandbyChange::Seed(part) => Some(part.revision),
+                    _ => None,
+                };
+                propose(&self.standby.calls, change).map(move |result| (revision, result))
+            });
+            for (revision, result) in join_all(Vec::from_iter(proposals)).await {
+                match revision {
+                    Some(revision) => self.take_outcome(revision, result.map(drop))?,
+                    None => drop(result.map_err(own_error)?),
+                }
+            }
+        }
+        Ok(())
     }
 
     fn take_outcome(&self, revision: Revision, result: Result<(), Status>) -> Result<(), Interruption> {
+        let view = || self.standby.calls.view();
         match result {
             Ok(()) => {}
             // A proposal of an earlier session has written it.
-            Err(Status::StandbyOutdated) if self.standby.calls.view().revision() >= revision => {}
+            Err(Status::StandbyOutdated) if view().revision() >= revision && !view().is_seeding() => {}
             Err(Status::StandbyDiverged) => {
                 return Err(Interruption::Stop(format!(
                     "revision {revision} of the source contradicts the standby's keys"
@@ -135,82 +135,5 @@ impl Session<'_> {
         }
         self.applied.send_replace(revision);
         Ok(())
-    }
-
-    /// Asks the source for its revision each second, and notes how long the standby takes to get there. Returns
-    /// once the watch no longer needs its fragments.
-    pub(super) async fn probe_lag(&self) -> Result<(), Interruption> {
-        loop {
-            self.catch_up().await?;
-            if self.watching.uses_fragments {
-                return Ok(());
-            }
-            self.standby.calls.host().sleep(PROBE_INTERVAL).await;
-        }
-    }
-
-    /// Waits until the standby has each revision that the source had at the call. The member that this session calls
-    /// has then applied all earlier entries, too.
-    pub(super) async fn catch_up(&self) -> Result<(), Interruption> {
-        let host = self.standby.calls.host();
-        let began = host.now();
-        let own = *self.applied.borrow();
-        self.standby.update_progress(|progress| _ = progress.behind_since.get_or_insert(began));
-        let header = self.unless_stalled(STALL_TIMEOUT, self.client.current()).await;
-        let header = header.ok_or_else(|| format!("{}: timed out", self.client.url))??;
-        if header.cluster_id != self.source.0 {
-            return Err(format!("{} now belongs to cluster {:x}", self.client.url, header.cluster_id).into());
-        } else if header.revision < own {
-            return Err(Interruption::Stop(format!("the source went back from revision {own} to {}", header.revision)));
-        }
-        self.reach(header.revision).await.map_err(Interruption::Stalled)?;
-        self.standby.update_progress(|progress| {
-            progress.lag = host.now() - began;
-            progress.behind_since = None;
-            progress.session_error = None;
-        });
-        Ok(())
-    }
-
-    /// Returns `None` after `timeout`, or later if a long response is still arriving, or the standby's own call of
-    /// `HashKV` has held the member up.
-    async fn unless_stalled<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
-        let mut future = pin!(future);
-        loop {
-            let was_hashing = self.is_hashing.load(Ordering::Relaxed);
-            let received_bytes = self.received_bytes.load(Ordering::Relaxed);
-            let output = self.standby.calls.host().within(timeout, &mut future).await;
-            let is_receiving = self.received_bytes.load(Ordering::Relaxed) != received_bytes;
-            if output.is_some() || !(is_receiving || was_hashing || self.is_hashing.load(Ordering::Relaxed)) {
-                return output;
-            }
-        }
-    }
-
-    /// Waits until the store has `revision`, for as long as it advances.
-    pub(super) async fn reach(&self, revision: Revision) -> Result<(), String> {
-        let timeout = self.watching.revision_timeout;
-        let mut applied = self.applied.subscribe();
-        while *applied.borrow_and_update() < revision {
-            if self.unless_stalled(timeout, applied.changed()).await.is_none() {
-                return Err(format!("no revision of {} was applied for {timeout:?}", self.client.url));
-            }
-        }
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn fragments_follow_only_a_long_response_and_each_stall_doubles_the_wait() {
-        let stalled = Watching::FIRST.after(&Interruption::Stalled(String::new()));
-        assert_eq!(stalled, Watching { uses_fragments: false, revision_timeout: 2 * STALL_TIMEOUT });
-        let long = stalled.after(&Interruption::TooLarge(String::new()));
-        assert_eq!(long, Watching { uses_fragments: true, revision_timeout: STALL_TIMEOUT_MAX });
-        assert_eq!(long.after(&Interruption::Stalled(String::new())), long);
-        assert_eq!(long.after(&Interruption::Retry(String::new())), Watching::FIRST);
     }
 }

@@ -1,223 +1,144 @@
-//! Follows what a watch does not show: the source's leases, compactions, users and members. Also compares the hashes,
-//! and takes the leader's steps of a takeover. An error here does not end the session.
+//! Follows what a watch does not show: the source's leases, compactions, users and members. Also takes the leader's steps
+//! of a takeover. An error here does not end the session.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use detcd_core::Instant;
 use detcd_core::api::{Caller, Request, Status};
-use detcd_core::backup::users_of_backup;
 use detcd_core::proto::etcdserverpb::{self as pb, StandbyChange};
-use detcd_core::standby::{Feed, KnownLeases, check_auth_revision, compare, has_users_of};
+use detcd_core::standby::takeover::Fence;
+use detcd_core::standby::{check_auth_revision, has_users_of, lease_changes};
 use detcd_core::types::{LeaseId, Revision};
-use futures_util::future::try_join_all;
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::sync::mpsc;
 
-use super::{Demand, Session, Snapshot, Work, own_error, propose, source};
+use super::comparisons::Comparisons;
+use super::{Demand, Session, Work, own_error, propose};
 
-/// How often the TTLs of new leases are fetched.
-const TICK: Duration = Duration::from_secs(1);
 /// How often the source is asked for its leases, its compaction, its auth revision and its members.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after a comparison that could not be made.
-const COMPARE_RETRY: Duration = Duration::from_secs(30);
-/// A takeover takes an equal hash of up to this age, because a new one would stall a member of the source.
-const EQUAL_AGE_MAX: Duration = Duration::from_secs(600);
+/// What each lease adds to that, because etcd copies and sorts them under the lock of its grants.
+const POLL_INTERVAL_PER_LEASE: Duration = Duration::from_micros(100);
+/// The number of concurrent calls for TTLs.
+const TTL_CALLS_MAX: usize = 32;
 /// No comparison begins for this long after a takeover's check.
 const TAKEOVER_QUIET: Duration = Duration::from_secs(30);
-/// How often a takeover tries to compare, because a compaction can spoil an attempt.
-const COMPARE_ATTEMPTS: usize = 3;
-/// The pause after a snapshot or a failed comparison is this many times as long as it took.
-const PAUSE_FACTOR: u32 = 10;
-const SNAPSHOT_RETRY: Duration = Duration::from_secs(60);
-const TTL_CALLS_MAX: usize = 256;
-const LEASES_PER_ENTRY_MAX: usize = 1000;
+/// The slowest rate at which the members of the source are expected to hash for a takeover, one after the other.
+const HASHED_BYTES_PER_S: u64 = 10 << 20;
 
-/// What a leader remembers across its sessions.
-pub(super) struct Upkeep {
-    leases: KnownLeases,
-    poll_at: Instant,
-    compare_at: Instant,
-    snapshot_at: Instant,
-    /// The end of the last comparison in this session, if its hashes were equal.
-    equal_at: Option<Instant>,
-    /// The errors of the last poll and of the last comparison.
-    poll_error: Option<String>,
-    compare_error: Option<String>,
-}
-
-impl Upkeep {
-    pub fn new(now: Instant) -> Upkeep {
-        Upkeep {
-            leases: KnownLeases::default(),
-            equal_at: None,
-            poll_at: now,
-            compare_at: now,
-            snapshot_at: now,
-            poll_error: None,
-            compare_error: None,
-        }
-    }
-
-    pub async fn run(&mut self, session: &Session<'_>, demands: &mut mpsc::Receiver<Demand>) -> Infallible {
-        let standby = session.standby;
-        // The source may have been restored since the last session, under the same cluster ID.
-        self.equal_at = None;
+impl Session<'_> {
+    /// Polls, and serves the demands in between.
+    pub(super) async fn keep_up(&self, comparisons: &Comparisons, demands: &mut mpsc::Receiver<Demand>) -> Infallible {
+        let calls = &self.standby.calls;
         loop {
-            self.do_what_is_due(session).await;
-            let error = self.poll_error.clone().or_else(|| self.compare_error.clone());
-            standby.update_progress(|progress| progress.upkeep_error = error);
-            let pause = TICK.min(standby.settings.compare_interval);
-            if let Some(Demand { work, done }) = standby.calls.host().within(pause, demands.recv()).await.flatten() {
+            let error = self.poll(false).await.err();
+            self.standby.update_progress(|progress| progress.poll_error = error);
+            let leases = calls.view().lease_count().try_into().unwrap_or(u32::MAX);
+            let pause = POLL_INTERVAL + POLL_INTERVAL_PER_LEASE * leases;
+            // A drain must not wait for a poll.
+            while let Some(Demand { work, done }) = calls.host().within(pause, demands.recv()).await.flatten() {
                 drop(done.send(match work {
-                    Work::Compare => self.prepare(session, Duration::ZERO).await,
-                    Work::Prepare => self.prepare(session, EQUAL_AGE_MAX).await,
-                    Work::Drain(point) => self.drain(session, point).await,
+                    Work::Prepare => self.prepare(comparisons).await,
+                    Work::Compare(hash) => self.compare(comparisons, hash).await,
+                    Work::Drain(point) => self.drain(point).await,
                 }));
             }
         }
     }
 
-    async fn do_what_is_due(&mut self, session: &Session<'_>) {
-        let host = session.standby.calls.host();
-        if host.now() >= self.poll_at {
-            self.poll_error = self.poll(session).await.err();
-        } else if let Err(why) = self.update_leases(session, &BTreeSet::new()).await {
-            self.poll_error = Some(why);
-        }
-        if host.now() >= self.compare_at {
-            drop(self.compare(session).await);
-        }
-    }
-
-    async fn poll(&mut self, session: &Session<'_>) -> Result<(), String> {
-        self.poll_at = session.standby.calls.host().now() + POLL_INTERVAL;
+    /// A takeover `is_urgent`, and does not wait until a snapshot is due.
+    async fn poll(&self, is_urgent: bool) -> Result<(), String> {
         // Each is tried, so that one lasting error does not keep the store from being compacted.
-        let compaction = session.follow_compaction().await;
-        let leases = self.list_leases(session).await;
-        let users = self.follow_users(session).await;
-        let members = session.follow_members().await;
-        compaction.and(leases).and(users).and(members)
+        let fences = self.lift_late_fences().await;
+        let compaction = self.follow_compaction().await;
+        let leases = self.follow_leases(false).await;
+        let members = self.follow_members().await;
+        let users = self.follow_users(is_urgent).await;
+        fences.and(compaction).and(leases).and(members).and(users)
     }
 
-    /// Asks for all TTLs again, because a client may have granted an ID again between two polls.
-    async fn prepare(&mut self, session: &Session<'_>, equal_age_max: Duration) -> Result<(), String> {
-        let host = session.standby.calls.host();
-        self.leases = KnownLeases::default();
-        self.snapshot_at = host.now();
-        session.catch_up().await?;
-        self.poll(session).await?;
-        if self.equal_at.is_none_or(|at| host.now() - at >= equal_age_max) {
-            let mut compared = self.compare(session).await;
-            for _ in 1..COMPARE_ATTEMPTS {
-                if compared.is_err() {
-                    compared = self.compare(session).await;
-                }
-            }
-            compared?;
-        }
-        session.catch_up().await?;
-        // The drain must not wait for the next poll or comparison.
-        self.poll_at = host.now() + POLL_INTERVAL;
-        self.compare_at = self.compare_at.max(host.now() + TAKEOVER_QUIET);
+    async fn prepare(&self, comparisons: &Comparisons) -> Result<(), String> {
+        let hashes = Duration::from_secs(self.client.status().await?.db_size.unsigned_abs() / HASHED_BYTES_PER_S);
+        comparisons.put_off(self, TAKEOVER_QUIET + hashes).await;
+        self.catch_up().await?;
+        self.poll(true).await?;
+        self.expect_stall(hashes);
         Ok(())
     }
 
-    async fn drain(&mut self, session: &Session<'_>, point: pb::TakeoverPoint) -> Result<(), String> {
-        session.catch_up().await?;
-        session.follow_compaction().await?;
-        self.list_leases(session).await?;
-        if !session.has_users().await? {
+    async fn compare(&self, comparisons: &Comparisons, hash: Option<pb::HashKvResponse>) -> Result<(), String> {
+        comparisons.compare(self, hash).await?;
+        comparisons.put_off(self, TAKEOVER_QUIET).await;
+        // The first call waits for what the hashes have held up, and the second measures the lag.
+        self.catch_up().await?;
+        self.poll(true).await?;
+        self.expect_stall(Duration::ZERO);
+        Ok(self.catch_up().await?)
+    }
+
+    /// Asks for all TTLs again, because a client may have revoked and granted an ID since a poll.
+    async fn drain(&self, point: pb::TakeoverPoint) -> Result<(), String> {
+        self.catch_up().await?;
+        self.follow_compaction().await?;
+        self.follow_leases(true).await?;
+        if !self.has_users().await? {
             return Err("the source's users have changed since the check".into());
         }
-        session.commit(StandbyChange::Drain(point)).await
+        self.commit(StandbyChange::Drain(point)).await
     }
 
-    async fn list_leases(&mut self, session: &Session<'_>) -> Result<(), String> {
-        let listed: pb::LeaseLeasesResponse =
-            session.client.call("Lease/LeaseLeases", &pb::LeaseLeasesRequest {}).await?;
-        let listed = listed.leases.iter().map(|lease| LeaseId(lease.id)).collect();
-        self.leases.take_list(&session.standby.calls.view(), &listed);
-        self.update_leases(session, &listed).await
-    }
-
-    /// Fetches the unknown TTLs of the standby's leases and of `listed`, and commits the changes.
-    async fn update_leases(&mut self, session: &Session<'_>, listed: &BTreeSet<LeaseId>) -> Result<(), String> {
-        let calls = &session.standby.calls;
-        let unknown = Vec::from_iter(self.leases.unknown(&calls.view(), listed));
-        for ids in unknown.chunks(TTL_CALLS_MAX) {
-            let responses = try_join_all(ids.iter().map(|id| session.time_to_live(*id))).await?;
-            ids.iter().zip(&responses).for_each(|(id, response)| self.leases.take_ttl(*id, response));
-        }
-        loop {
-            let Some(changes) = self.leases.changes(&calls.view(), LEASES_PER_ENTRY_MAX) else { return Ok(()) };
-            session.commit(StandbyChange::Leases(changes)).await?;
-        }
-    }
-
-    /// Imports the users of a new snapshot if they have changed.
-    async fn follow_users(&mut self, session: &Session<'_>) -> Result<(), String> {
-        let standby = session.standby;
-        let host = standby.calls.host();
-        let began = host.now();
-        if session.has_users().await? {
-            return Ok(());
-        } else if began < self.snapshot_at {
-            return Err("the source's users have changed, and the next snapshot is not due yet".into());
-        }
-        // The session may end before the fetch does.
-        self.snapshot_at = began + SNAPSHOT_RETRY;
-        let fetch = async {
-            let (client, _) = source::connect(&standby.endpoints, Some(session.source)).await?;
-            Snapshot::fetch(host, &standby.config, &client).await
-        };
-        let snapshot = fetch.await;
-        self.snapshot_at = host.now() + (host.now() - began) * PAUSE_FACTOR;
-        let snapshot = snapshot?;
-        let users = host.spawn_blocking(move || users_of_backup(&|offset, len| snapshot.read(offset, len))).await;
-        let users = users.map_err(|error| format!("the source's snapshot: {error}"))?;
-        let revision = users.revision;
-        session.commit(StandbyChange::Users(users)).await?;
-        tracing::info!("auth-revision" = revision, "imported the source's users and roles");
-        Ok(())
-    }
-
-    /// Compares the hashes, and commits the result. A difference is not an error.
-    async fn compare(&mut self, session: &Session<'_>) -> Result<(), String> {
-        let standby = session.standby;
-        let interval = standby.settings.compare_interval;
-        let host = standby.calls.host();
-        let began = host.now();
-        // The session may end before the comparison does.
-        self.compare_at = began + interval;
-        self.compare_error = Some("cannot compare the hashes: the connection has ended".into());
-        let compared = session.compare_hashes().await;
-        self.equal_at = (compared == Ok(true)).then(|| host.now());
-        let (counter, pause) = match compared {
-            Ok(true) => (&standby.metrics.equal, interval),
-            Ok(false) => (&standby.metrics.different, interval),
-            Err(_) => (&standby.metrics.failed, interval.min(COMPARE_RETRY)),
-        };
-        counter.inc();
-        // A source is not kept busy with hashes that fail slowly.
-        self.compare_at = host.now() + pause.max(interval.min((host.now() - began) * PAUSE_FACTOR));
-        self.compare_error = compared.err().map(|why| format!("cannot compare the hashes: {why}"));
-        self.compare_error.clone().map_or(Ok(()), Err)
-    }
-}
-
-impl Session<'_> {
-    async fn commit(&self, change: StandbyChange) -> Result<(), String> {
+    pub(super) async fn commit(&self, change: StandbyChange) -> Result<(), String> {
         propose(&self.standby.calls, change).await.map(drop).map_err(own_error)
     }
 
-    async fn time_to_live(&self, LeaseId(id): LeaseId) -> Result<pb::LeaseTimeToLiveResponse, String> {
-        Ok(self.client.call("Lease/LeaseTimeToLive", &pb::LeaseTimeToLiveRequest { id, keys: false }).await?)
+    /// Lifts the fences of takeovers that have been called off. The request for one may arrive after its timeout.
+    async fn lift_late_fences(&self) -> Result<(), String> {
+        let view = self.standby.calls.view();
+        let Some(state) = view.standby().filter(|state| state.takeover > 0) else { return Ok(()) };
+        let current = Fence::new(view.founding(), state.takeover);
+        drop(view);
+        for alarm in self.client.alarms().await?.iter().filter(|alarm| current.supersedes(alarm)) {
+            self.client.clear_fence(alarm.member_id).await?;
+            tracing::warn!("lifted the fence of a takeover that was called off");
+        }
+        Ok(())
     }
 
-    async fn has_users(&self) -> Result<bool, String> {
+    /// Takes the leases that have no keys, and with `asks_all` the TTLs of the others, too.
+    async fn follow_leases(&self, asks_all: bool) -> Result<(), String> {
+        let known = BTreeSet::from_iter(self.standby.calls.view().leases());
+        // The member has then applied the grant of each known lease, so those that it does not list have ended.
+        self.client.current().await?;
+        let listed = self.client.leases().await?;
+        let ended = lease_changes(&self.standby.calls.view(), known.difference(&listed).map(|id| (*id, None)));
+        self.commit_all(ended.into_iter().map(StandbyChange::Leases).collect()).await?;
+        self.copy_ttls(if asks_all { listed } else { &listed - &known }).await
+    }
+
+    /// Fetches and commits the TTLs of those leases that the source still has.
+    pub(super) async fn copy_ttls(&self, ids: BTreeSet<LeaseId>) -> Result<(), String> {
+        let ask = |id: LeaseId| async move {
+            let request = pb::LeaseTimeToLiveRequest { id: id.0, keys: false };
+            let response = self.client.call::<pb::LeaseTimeToLiveResponse>("Lease/LeaseTimeToLive", &request).await;
+            response.map(|it| (it.granted_ttl > 0).then_some((id, Some(it.granted_ttl))))
+        };
+        let ttls: Vec<_> = stream::iter(ids).map(ask).buffered(TTL_CALLS_MAX).try_collect().await?;
+        let changes = lease_changes(&self.standby.calls.view(), ttls.into_iter().flatten());
+        Ok(self.commit_all(changes.into_iter().map(StandbyChange::Leases).collect()).await?)
+    }
+
+    /// Imports the users of a new snapshot if they have changed.
+    async fn follow_users(&self, is_urgent: bool) -> Result<(), String> {
+        if self.has_users().await? {
+            return Ok(());
+        } else if !is_urgent && !self.standby.snapshot_pause().is_zero() {
+            return Err("the source's users have changed, and the next snapshot is not due yet".into());
+        }
+        self.import_users(self.standby.fetch_snapshot().await?).await
+    }
+
+    pub(super) async fn has_users(&self) -> Result<bool, String> {
         let before = self.standby.calls.view().auth().revision();
         let status = self.client.auth_status().await?;
         if let Err(why) = check_auth_revision(before, &status) {
@@ -227,36 +148,22 @@ impl Session<'_> {
         Ok(has_users_of(&self.standby.calls.view(), &status))
     }
 
-    /// Records where the source's voters are, because a takeover may have to find them when `--standby-of` is silent.
+    /// Records where the source's members are, to find them once none is left at `--standby-of`.
     async fn follow_members(&self) -> Result<(), String> {
-        let voters = self.client.members().await?.members.into_iter().filter(|member| !member.is_learner);
-        let urls = Vec::from_iter(voters.flat_map(|voter| voter.client_ur_ls).collect::<BTreeSet<_>>());
+        let members = self.client.members().await?.members.into_iter();
+        let urls = Vec::from_iter(members.flat_map(|member| member.client_ur_ls).collect::<BTreeSet<_>>());
         if self.standby.calls.view().standby().is_none_or(|state| state.source_urls == urls) {
             return Ok(());
         }
         self.commit(StandbyChange::Urls(pb::SourceUrls { urls })).await
     }
 
-    /// No response has the compacted revision but that of a watcher which starts before it.
     async fn follow_compaction(&self) -> Result<(), String> {
-        let revision = self.standby.calls.view().compacted().max(1);
-        let read = pb::RangeRequest { key: "\0".into(), revision, serializable: true, ..Default::default() };
-        match self.client.call::<pb::RangeResponse>("KV/Range", &read).await {
-            Err(error) if error.is(Status::Compacted) => {}
-            result => return Ok(result.map(drop)?),
-        }
-        let mut responses = self.watch(&Feed::after(revision - 1, true).1).await?;
-        while let Some(response) = responses.next().await? {
-            if response.compact_revision > 0 {
-                return self.compact(response.compact_revision).await;
-            } else if response.canceled {
-                return Err(format!("{}: a watch was canceled: {}", self.client.url, response.cancel_reason));
-            }
-        }
-        Err(format!("{}: a watch has ended", self.client.url))
+        let own = self.standby.calls.view().compacted().max(1);
+        self.compact(self.client.compacted_after("\0".into(), own).await?.unwrap_or(0)).await
     }
 
-    async fn compact(&self, revision: Revision) -> Result<(), String> {
+    pub(super) async fn compact(&self, revision: Revision) -> Result<(), String> {
         if revision <= self.standby.calls.view().compacted() {
             return Ok(());
         }
@@ -266,29 +173,5 @@ impl Session<'_> {
             Ok(_) | Err(Status::Compacted) => Ok(()),
             Err(status) => Err(own_error(status)),
         }
-    }
-
-    /// Returns whether the hashes are equal. It asks for the newest revision, because etcd answers for that of a
-    /// compaction from a cache, as of the compaction before it.
-    async fn compare_hashes(&self) -> Result<bool, String> {
-        let calls = &self.standby.calls;
-        let endpoints = &self.standby.endpoints;
-        let (client, _) = source::connect_sparing(endpoints, Some(self.source), Some(&self.client.url)).await?;
-        self.is_hashing.store(client.url == self.client.url, Ordering::Relaxed);
-        let hash = client.call::<pb::HashKvResponse>("Maintenance/HashKV", &pb::HashKvRequest { revision: 0 }).await;
-        self.is_hashing.store(false, Ordering::Relaxed);
-        let hash = hash?;
-        self.reach(hash.hashed_revision()).await?;
-        self.compact(hash.compact_revision).await?;
-        let view = calls.view();
-        let compared = calls.spawn_blocking(move || compare(&view, &hash), ()).await?;
-        let pb::HashComparison { revision, is_equal } = compared;
-        if is_equal {
-            tracing::info!(source = %client.url, revision, hash = hash.hash, "the standby has the source's hash");
-        } else {
-            tracing::error!(source = %client.url, revision, hash = hash.hash, "the standby's hash differs");
-        }
-        self.commit(StandbyChange::Compared(compared)).await?;
-        Ok(is_equal)
     }
 }

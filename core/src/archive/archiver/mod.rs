@@ -83,11 +83,13 @@ pub enum Health {
     Diverged,
     /// Requests to the store fail.
     Unreachable,
+    /// The archive has what a standby has, but the standby does not follow its source.
+    NotFollowing,
 }
 
 impl Health {
     /// All states, with their names in metrics and messages.
-    pub const NAMES: [(Health, &str); 7] = [
+    pub const NAMES: [(Health, &str); 8] = [
         (Health::Pending, "pending"),
         (Health::Ok, "ok"),
         (Health::Unverified, "unverified"),
@@ -95,6 +97,7 @@ impl Health {
         (Health::WrongKey, "wrong_key"),
         (Health::Diverged, "diverged"),
         (Health::Unreachable, "unreachable"),
+        (Health::NotFollowing, "not_following"),
     ];
 
     /// Returns whether the member vouches for the archive.

@@ -20,6 +20,8 @@ pub(super) struct Replay {
     /// The entry that has made the goal's revision, and the one that has made the next, if they were replayed.
     pub made_by: Option<LogIndex>,
     pub changed_by: Option<LogIndex>,
+    /// In a standby's archive, a Unix time in milliseconds at which the source did not have that next revision, or 0.
+    pub changed_after_ms: u64,
     /// Values are compressed and moved out of memory as on a member with these settings.
     config: NodeConfig,
     compressor: Compressor,
@@ -30,7 +32,17 @@ pub(super) struct Replay {
 impl Replay {
     pub fn new(state: StateMachine, goal: Goal, config: NodeConfig) -> Replay {
         let compressor = Compressor::new(config.compress_value_bytes_min);
-        Replay { state, goal, found: None, made_by: None, changed_by: None, config, compressor, spool_error: None }
+        Replay {
+            state,
+            goal,
+            found: None,
+            made_by: None,
+            changed_by: None,
+            changed_after_ms: 0,
+            config,
+            compressor,
+            spool_error: None,
+        }
     }
 
     /// Returns the state at the goal.
@@ -53,7 +65,11 @@ impl Replay {
                 visit(self.state.as_view());
                 self.found = self.found.take().or(before);
                 match self.found {
-                    Some(_) => self.changed_by = self.changed_by.or(Some(entry.index)),
+                    Some(_) if self.changed_by.is_some() => {}
+                    Some(_) => {
+                        self.changed_by = Some(entry.index);
+                        self.changed_after_ms = command.source_revision().map_or(0, |it| it.written_after_ms);
+                    }
                     None => self.made_by = Some(entry.index),
                 }
             }

@@ -18,6 +18,8 @@ const CANDIDATES_MAX: usize = 6;
 const WRONG_CLOCK: &str = "timestamps go backwards around that time, so a member's clock was wrong";
 const GAP: &str = "the archive has a gap there, or no base after one";
 const DELAYED: &str = "the next writes were archived by a member that was catching up, so their times are unknown";
+const NOT_FOLLOWED: &str = "the standby does not know when its source made the next revision, as it was behind or down, \
+                            or has no later revision";
 
 /// A revision with its times, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +81,22 @@ struct Candidates {
     why: &'static str,
 }
 
+/// Fails if the replay has ended in revisions that the cluster has skipped, as a standby does at a gap or when forced.
+fn check_not_skipped(view: &StoreView, goal: Goal) -> Result<(), ReadError> {
+    let gap = view.standby().and_then(|state| state.gap.as_ref());
+    let wanted = if let Goal::Revision(revision) = goal { revision } else { view.revision() };
+    match gap.filter(|gap| gap.after < wanted && wanted < gap.until) {
+        Some(gap) => {
+            let why = format!("the standby has missed the revisions between {} and {}", gap.after, gap.until);
+            Err(ReadError::Unavailable { why, last: Some(gap.after) })
+        }
+        None if wanted != view.revision() => {
+            Err(ReadError::Unavailable { why: format!("the cluster has skipped revision {wanted}"), last: None })
+        }
+        None => Ok(()),
+    }
+}
+
 impl Archive<'_> {
     /// Like [`Archive::select`], without the times.
     ///
@@ -114,6 +132,7 @@ impl Archive<'_> {
             },
         };
         let replay = self.replay_to(goal)?;
+        check_not_skipped(&replay.view(), goal)?;
         Ok(self.describe(&replay)?)
     }
 
@@ -162,10 +181,14 @@ impl Archive<'_> {
     fn select_time(&mut self, unix_ms: u64) -> Result<(StoreView, Selected), ReadError> {
         let Candidates { mut entries, is_incomplete, why } = self.candidates(unix_ms)?;
         let mut first = None;
+        let mut is_vouched = true;
         let mut candidates: Vec<Selected> = Vec::new();
         while let Some(index) = entries.pop_first() {
             let replay = self.replay_to(Goal::Entry(index))?;
             let (view, selected) = self.describe(&replay)?;
+            check_not_skipped(&view, Goal::Entry(index))?;
+            // A standby's stamps say when it got a revision. The source may have had the next one by then.
+            is_vouched &= view.standby().is_none() || !falls(unix_ms, replay.changed_after_ms);
             candidates.push(selected);
             // Entries with one revision are one candidate, because `--revision` could not tell them apart.
             candidates.dedup_by_key(|candidate| candidate.revision);
@@ -174,7 +197,8 @@ impl Archive<'_> {
             first = first.or(Some(view)).filter(|_| candidates.len() == 1 && !is_incomplete);
         }
         match (first, self.problems.first().filter(|_| why == GAP)) {
-            (Some(view), _) => Ok((view, candidates[0])),
+            (Some(view), _) if is_vouched => Ok((view, candidates[0])),
+            (Some(_), _) => Err(ReadError::Ambiguous { why: NOT_FOLLOWED.into(), candidates }),
             (None, problem) => {
                 Err(ReadError::Ambiguous { why: problem.map_or(why.into(), ToString::to_string), candidates })
             }

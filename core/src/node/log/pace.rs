@@ -14,6 +14,8 @@ use crate::types::{LogIndex, NodeId};
 
 /// A leader waits for this many election timeouts after its disk was short, or after a voter has freed space.
 const WAIT_ELECTION_TIMEOUTS: u32 = 30;
+/// It rejects puts for no longer than this many in a row, whatever renews the wait.
+const REJECT_ELECTION_TIMEOUTS_MAX: u32 = 60;
 
 /// The voters for which a leader waits.
 #[derive(Debug, Default)]
@@ -23,6 +25,8 @@ pub(super) struct Pace {
     reports: BTreeMap<NodeId, Report>,
     /// The reachable voters among them, while this member leads and waits.
     awaited: Vec<NodeId>,
+    /// Since when one of them has been late without a break.
+    late_since: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -76,6 +80,10 @@ impl Pace {
             self.extend_wait(ctx);
         }
         if ctx.now >= self.waits_until {
+            self.awaited.clear();
+        }
+        self.late_since = self.waits(ctx, consensus).then(|| self.late_since.unwrap_or(ctx.now));
+        if self.late_since.is_some_and(|since| ctx.now - since >= timeout * REJECT_ELECTION_TIMEOUTS_MAX) {
             self.awaited.clear();
         }
     }

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::config::{MEMBERS_CHANGE_SINCE, MEMORY_ALARM_SINCE, STANDBY_SINCE};
+use crate::config::{MEMBERS_CHANGE_SINCE, MEMORY_ALARM_SINCE};
 use crate::contract::validate::{Limits, is_serializable};
 use crate::contract::{Caller, Request, Status};
 use crate::dispute::is_disputed;
@@ -144,9 +144,10 @@ impl Member {
     fn check_standby(&self, call: CallId, request: &Request, waited_for: Option<Reason>) -> Result<(), Blocked> {
         let Some(standby) = self.store.state.as_view().standby() else { return Ok(()) };
         let is_own = self.clients.calls.caller(call) == Caller::Member;
+        let is_whole = !self.store.state.as_view().is_seeding();
         let is_served = match request {
-            Request::Range(range) => range.serializable || is_own,
-            Request::Txn(txn) => !needs_entry(request) && is_serializable(txn),
+            Request::Range(range) => range.serializable && is_whole || is_own,
+            Request::Txn(txn) => !needs_entry(request) && is_serializable(txn) && is_whole,
             Request::Compact(_) => is_own,
             Request::Login(_) | Request::LeaseLeases(_) => true,
             _ => !uses_data(request) && !is_auth_change(request),
@@ -175,7 +176,7 @@ impl Member {
             Request::MemberAdd(_) | Request::MemberRemove(_) | Request::MemberPromote(_) => {
                 view.version() >= MEMBERS_CHANGE_SINCE
             }
-            Request::Standby(_) => view.version() >= STANDBY_SINCE,
+            Request::Standby(request) => view.version() >= request.cluster_version_min(),
             _ => !is_auth_change(request) || view.knows_users(),
         };
         let until = match waited_for {

@@ -104,7 +104,8 @@ impl Member {
             errors.push("the learner is short of memory, and has stopped replicating".to_string());
         }
         errors.extend(self.store.state.as_view().alarms().iter().map(alarm_text));
-        errors.extend(self.store.state.as_view().standby().map(crate::standby::describe));
+        let view = self.store.state.as_view();
+        errors.extend(view.standby().map(|state| crate::standby::describe(state, view.revision())));
         // etcdctl divides by the size, so it must not be 0. The store has no free pages, so all of it is in use.
         let size = self.store.state.as_view().logical_bytes().0.max(1);
         let (version, is_held) = (self.store.state.as_view().version(), self.is_version_held());

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{LeaseGrantRequest, ResponseHeader};
-use crate::proto::mvccpb::Event;
+use crate::proto::mvccpb::{Event, KeyValue};
 
 /// What a cluster remembers for as long as it is a standby.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -36,14 +36,34 @@ pub struct StandbyState {
     /// Whether the cluster has taken over, and is an ordinary one now. A restore drops this state altogether.
     #[prost(bool, tag = "9")]
     pub is_promoted: bool,
-    /// The client URLs that the source's voters advertise, sorted.
+    /// The client URLs that the source's members advertise, sorted.
     #[prost(string, repeated, tag = "10")]
     pub source_urls: Vec<String>,
+    /// The last revisions that the standby has missed. Since cluster version 8.
+    #[prost(message, optional, tag = "11")]
+    pub gap: Option<SourceGap>,
+    /// Why the standby has not followed for some seconds; empty while it does. Since cluster version 8.
+    #[prost(string, tag = "12")]
+    pub lapse: String,
+}
+
+/// Revisions that the source had compacted before the standby got them.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SourceGap {
+    /// The last revision that the standby had.
+    #[prost(int64, tag = "1")]
+    pub after: i64,
+    /// The source's compacted revision. A store before that revision is neither the former state nor the new one.
+    #[prost(int64, tag = "2")]
+    pub until: i64,
+    /// Where the former state is, for the operator.
+    #[prost(string, tag = "3")]
+    pub kept_in: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct StandbyRequest {
-    #[prost(oneof = "StandbyChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "StandbyChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub change: Option<StandbyChange>,
 }
 
@@ -75,6 +95,42 @@ pub enum StandbyChange {
     /// Replaces [`StandbyState::source_urls`].
     #[prost(message, tag = "10")]
     Urls(SourceUrls),
+    /// Crosses a part of a gap.
+    #[prost(message, tag = "11")]
+    Seed(SeedPart),
+    /// Replaces [`StandbyState::lapse`].
+    #[prost(string, tag = "12")]
+    Lapse(String),
+}
+
+/// What is left of the revisions after `after` and up to `revision`, which are at least two.
+#[derive(Clone, PartialEq, Message)]
+pub struct SeedPart {
+    #[prost(message, optional, tag = "1")]
+    pub gap: Option<SourceGap>,
+    #[prost(int64, tag = "2")]
+    pub after: i64,
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+    /// The versions that the source's compaction has kept, in order.
+    #[prost(message, repeated, tag = "4")]
+    pub versions: Vec<SeedVersion>,
+    /// Keys that the source has deleted at some revision of the gap.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub deleted: Vec<Bytes>,
+    /// Replaces [`StandbyState::bumps`].
+    #[prost(int64, repeated, tag = "6")]
+    pub bumps: Vec<i64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SeedVersion {
+    /// A deletion has the version 0.
+    #[prost(message, optional, tag = "1")]
+    pub kv: Option<KeyValue>,
+    /// The sub-revision, which `HashKV` covers.
+    #[prost(uint32, tag = "2")]
+    pub sub: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -90,6 +146,10 @@ pub struct SourceRevision {
     pub revision: i64,
     #[prost(message, repeated, tag = "2")]
     pub events: Vec<Event>,
+    /// A Unix time in milliseconds at which the source did not have this revision yet, or 0. Only readers of an archive
+    /// use it, so older members may ignore it.
+    #[prost(uint64, tag = "3")]
+    pub written_after_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

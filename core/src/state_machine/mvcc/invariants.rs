@@ -2,6 +2,7 @@
 
 use super::{Mvcc, live_bytes, live_key_bytes};
 use crate::state_machine::record::Record;
+use crate::types::Revision;
 
 impl Mvcc {
     /// Asserts that the index, the history and their totals agree. O(n).
@@ -21,22 +22,25 @@ impl Mvcc {
         self.history.verify();
     }
 
-    /// Asserts all invariants, also those of the versions of each key. O(n log n).
-    pub(in crate::state_machine) fn verify(&self) {
+    /// Asserts all invariants, also those of the versions of each key. A standby has missed versions up to the revision
+    /// `skipped`. O(n log n).
+    pub(in crate::state_machine) fn verify(&self, skipped: Revision) {
         assert!(self.written == 0 && self.entry_puts == 0, "no transaction is open between two entries");
         assert!(self.compacted <= self.revision, "only revisions that exist are compacted");
         self.verify_totals();
         self.index.verify_counts(self.compacted..=self.revision, &|newest, at| self.as_of(newest, at).is_some());
-        self.history.range(..).for_each(|record| self.verify_version(record));
+        self.history.range(..).for_each(|record| self.verify_version(record, skipped));
     }
 
-    fn verify_version(&self, record: &Record) {
+    fn verify_version(&self, record: &Record, skipped: Revision) {
         let at = record.at();
         assert!(at.revision <= self.revision, "no record is newer than the store");
         assert!(self.newest(record.key()).is_some_and(|newest| newest.at() >= at), "the index has each key's newest");
         let previous = self.history.get(record.lineage().previous);
         assert!(previous.is_none_or(|it| it.at() < at && it.key() == record.key()), "a lineage stays with its key");
-        if record.is_tombstone() {
+        if at.revision <= skipped {
+            return;
+        } else if record.is_tombstone() {
             assert!(previous.is_none_or(|it| !it.is_tombstone()), "only a key that exists is deleted");
             return;
         }

@@ -1,63 +1,69 @@
-//! Checks that the voters of the source have the same data. The standby compares itself with only one of them, which
-//! may be the member that has diverged.
+//! Checks that the voters of the source have the same data. The standby copies only one of them, which may be the member
+//! that has diverged.
 
 use std::fmt::Display;
 
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::Revision;
-use futures_util::future::try_join_all;
 
 use crate::client::{CallError, Client};
-use crate::commands::fence::other_data;
+use crate::commands::fence::{other_data, other_lease};
+use crate::os::host::Host;
+use crate::os::terminal::say;
+use crate::standby::CANNOT_COMPARE;
 
-/// A compaction can remove the revision at which the keys are being counted.
-const COUNT_ATTEMPTS_MAX: u32 = 5;
-
-/// Fails if two voters have other revisions, other numbers of keys, or other revisions of their users.
-pub(super) async fn check_counts(voters: &[Client]) -> Result<(), String> {
-    let [first, others @ ..] = voters else { return Ok(()) };
+/// Fails if two voters have other revisions of their users, or other leases.
+pub(super) async fn check_users_and_leases(voters: &[Client]) -> Result<(), String> {
     common_value(voters, "auth revision", auth_revision).await?;
-    for _ in 0..COUNT_ATTEMPTS_MAX {
-        let revision = common_revision(voters).await?;
-        let counts = match try_join_all(voters.iter().map(|voter| count_keys(voter, revision))).await {
-            Err(error) if error.is(Status::Compacted) => continue,
-            counts => counts?,
-        };
-        let keys = counts[0];
-        return match others.iter().zip(&counts[1..]).find(|(_, found)| **found != keys) {
-            Some((other, found)) => {
-                Err(other_data(other, first, &format!("{found} keys against {keys} at revision {revision}")))
-            }
-            None => Ok(()),
-        };
+    let mut lists = Vec::new();
+    for voter in voters.iter().chain(voters).filter(|_| voters.len() > 1) {
+        voter.current().await?;
+        lists.push((voter, voter.leases().await?));
     }
-    Err("compactions kept the keys of the source from being counted; repeat this command".into())
-}
-
-/// Fails if two voters have other hashes. This stalls each voter in turn.
-pub(super) async fn check_hashes(voters: &[Client]) -> Result<(), String> {
-    let [first, others @ ..] = voters else { return Ok(()) };
-    let revision = common_revision(voters).await?;
-    // Without keys, etcd's hash depends on the progress of its compaction.
-    if others.is_empty() || count_keys(first, revision).await? == 0 {
-        return Ok(());
-    }
-    // etcd hashes the compacted revision only from a cache that a restart empties, or as its newest revision.
-    let is_compacted = count_keys(first, revision - 1).await.is_err_and(|error| error.is(Status::Compacted));
-    let request = pb::HashKvRequest { revision: if is_compacted { 0 } else { revision } };
-    let expected = hash(first, request).await?;
-    for other in others {
-        match (hash(other, request).await?, expected) {
-            (Some((covered, found)), Some((wanted, hash))) if covered == wanted => {
-                if found != hash {
-                    return Err(other_data(other, first, &format!("another hash at revision {revision}")));
-                }
+    // A lease that a voter lists twice has existed while the others were asked.
+    for round in lists.windows(voters.len() + 1) {
+        let [(voter, before), others @ .., (_, after)] = round else { continue };
+        for (other, listed) in others {
+            if let Some(lease) = before.intersection(after).find(|lease| !listed.contains(lease)) {
+                return Err(other_lease(other, voter, *lease));
             }
-            _ => return Err(format!("a compaction kept {} from being compared; repeat the dry run", other.url)),
         }
     }
     Ok(())
+}
+
+/// Fails if two voters have other hashes. This stalls each voter in turn. Returns their hash, if it was needed.
+pub(super) async fn common_hash(host: &Host, voters: &[Client]) -> Result<Option<pb::HashKvResponse>, String> {
+    let first = &voters[0];
+    let revision = common_revision(voters).await?;
+    // Without keys, etcd's hash depends on the progress of its compaction.
+    let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), count_only: true, ..Default::default() };
+    let mut has_keys = false;
+    for voter in voters {
+        has_keys = has_keys || voter.call::<pb::RangeResponse>("KV/Range", &all).await?.count > 0;
+    }
+    if !has_keys {
+        return Ok(None);
+    }
+    // etcd hashes the compacted revision only from a cache that a restart empties, or as its newest revision.
+    let is_compacted = first.compacted_after("\0".into(), revision - 1).await?.is_some();
+    let revision = if is_compacted { 0 } else { revision };
+    let covered = |it: &pb::HashKvResponse| [it.compact_revision, it.hash_revision];
+    let expected = hash(host, first, revision).await?;
+    for other in &voters[1..] {
+        let found = hash(host, other, revision).await?;
+        if covered(&found) != covered(&expected) {
+            return Err(compacted_meanwhile(other));
+        } else if found.hash != expected.hash {
+            return Err(other_data(other, first, &format!("another hash at revision {}", found.hash_revision)));
+        }
+    }
+    Ok(Some(expected))
+}
+
+fn compacted_meanwhile(voter: &Client) -> String {
+    format!("{CANNOT_COMPARE}: a compaction kept {} from being compared", voter.url)
 }
 
 /// Returns a revision that all voters have.
@@ -87,17 +93,15 @@ async fn auth_revision(voter: &Client) -> Result<u64, CallError> {
     Ok(voter.auth_status().await?.auth_revision)
 }
 
-async fn count_keys(voter: &Client, revision: Revision) -> Result<i64, CallError> {
-    let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..Default::default() };
-    Ok(voter.call::<pb::RangeResponse>("KV/Range", &pb::RangeRequest { count_only: true, ..all }).await?.count)
-}
-
-/// Returns the revisions that a hash covers, and the hash. Returns `None` if the revision is compacted.
-async fn hash(voter: &Client, request: pb::HashKvRequest) -> Result<Option<([Revision; 2], u32)>, CallError> {
-    let response: pb::HashKvResponse = match voter.call("Maintenance/HashKV", &request).await {
-        Err(error) if error.is(Status::Compacted) => return Ok(None),
+/// Returns the hash with the revision that it covers, once the voter has caught up again, so that only one is behind.
+async fn hash(host: &Host, voter: &Client, revision: Revision) -> Result<pb::HashKvResponse, String> {
+    let began = host.now();
+    let response = match voter.hash_kv(revision).await {
+        Err(error) if error.is(Status::Compacted) => return Err(compacted_meanwhile(voter)),
         result => result?,
     };
-    let last = if request.revision == 0 { response.hashed_revision() } else { request.revision };
-    Ok(Some(([response.compact_revision, last], response.hash)))
+    say(format!("{} has hashed its keys in {} ms", voter.url, (host.now() - began).as_millis()));
+    voter.current().await?;
+    let hash_revision = if revision == 0 { response.hashed_revision() } else { revision };
+    Ok(pb::HashKvResponse { hash_revision, ..response })
 }

@@ -3,21 +3,21 @@
 use std::time::Duration;
 
 use detcd_core::Instant;
+use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::{self as pb, TakeoverPoint};
 use detcd_wire::grpc::Code;
 
 use crate::client::{Client, Endpoints};
 use crate::commands::fence::connect_voters;
 use crate::grpc::standby::{Step, TAKEOVER, TakeoverRequest, TakeoverResponse};
+use crate::standby::preflight::Preflight;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The check of a takeover hashes the store, and asks the source for the TTL of each lease.
-const CHECK_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// The voters of the standby.
 pub(super) struct Standby {
-    endpoints: Endpoints,
-    voters: Vec<Client>,
+    pub endpoints: Endpoints,
+    pub voters: Vec<Client>,
     leader: usize,
     pub unreached: Vec<pb::Member>,
     /// The leader's state at the start.
@@ -28,8 +28,12 @@ pub(super) struct Standby {
     pub damaged_values: u64,
 }
 
+fn request(step: Step) -> TakeoverRequest {
+    TakeoverRequest { step: step.into(), ..Default::default() }
+}
+
 async fn call(client: &Client, step: Step, point: Option<TakeoverPoint>) -> Result<TakeoverResponse, String> {
-    match client.call_at(TAKEOVER, &TakeoverRequest { step: step.into(), point }).await {
+    match client.call_at(TAKEOVER, &TakeoverRequest { point, ..request(step) }).await {
         Err(error) if error.code == Code::Unimplemented => {
             Err(format!("--endpoints: {} is not a detcd standby", client.url))
         }
@@ -57,20 +61,28 @@ impl Standby {
     }
 
     /// Takes a step on the member that was the leader at the start.
-    pub async fn step(&self, step: Step, point: Option<TakeoverPoint>) -> Result<TakeoverResponse, String> {
-        call(self.leader(), step, point).await
+    pub async fn step(&self, step: Step, point: TakeoverPoint) -> Result<TakeoverResponse, String> {
+        call(self.leader(), step, Some(point)).await
     }
 
     /// Like [`Standby::step`], for a step before the fence whose duration grows with the data.
-    pub async fn long_step(&self, step: Step) -> Result<TakeoverResponse, String> {
-        let mut client = self.endpoints.connect(&self.leader().url).await?;
-        client.timeout = CHECK_TIMEOUT;
-        call(&client, step, None).await
+    pub async fn long_step(&self, step: Step, hash: Option<pb::HashKvResponse>) -> Result<TakeoverResponse, String> {
+        Ok(self.leader().call_long(TAKEOVER, &TakeoverRequest { hash, ..request(step) }).await?)
     }
 
     /// Takes a step on any member that works now.
-    pub async fn step_anywhere(&self, step: Step) -> Result<TakeoverResponse, String> {
-        call(&self.endpoints.connect_any().await?, step, None).await
+    pub async fn step_anywhere(&self, step: Step, point: TakeoverPoint) -> Result<TakeoverResponse, String> {
+        call(&self.endpoints.connect_any().await?, step, Some(point)).await
+    }
+
+    /// Has a member compare itself with the source, whose voters advertise `source_urls`.
+    pub async fn preflight(&self, member: &Client, source_urls: &[String]) -> Result<Preflight, String> {
+        let request = TakeoverRequest { source_urls: source_urls.into(), ..request(Step::Preflight) };
+        let response = member.call_at::<TakeoverResponse>(TAKEOVER, &request).await.map_err(|error| {
+            let is_older = error.is(Status::UnknownMethod);
+            if is_older { format!("{} runs an older release than this command", member.url) } else { error.into() }
+        });
+        Ok(response?.preflight.unwrap_or_default())
     }
 
     /// Waits until each voter listens on its `--takeover-listen-urls`.

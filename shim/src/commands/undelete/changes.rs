@@ -1,24 +1,16 @@
 //! Finds the revisions at which keys changed, in the cluster's history and in an archive.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use bytes::Bytes;
 use detcd_core::archive::{Archive, Point, Problem};
-use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_core::proto::mvccpb::Event;
 use detcd_core::proto::mvccpb::event::EventType;
 use detcd_core::types::{LogIndex, Revision};
-use futures_util::stream::{self, StreamExt as _};
-use prost::Message as _;
 
 use super::keys::Keys;
 use crate::archive::format_time;
-use crate::client::Client;
-use crate::os::host::Host;
 
-/// A watcher that has not caught up gets no response to a progress request, so it is repeated.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The table has at most this many rows, for several keys and for one.
 const ROWS_MAX: usize = 20;
 const ONE_KEY_ROWS_MAX: usize = 100;
@@ -52,6 +44,13 @@ impl Changes {
         Changes { since: revision, ..Changes::default() }
     }
 
+    /// Adds an event of the cluster's history.
+    pub fn add_event(&mut self, event: &Event) {
+        if let Some(kv) = &event.kv {
+            self.add(kv.mod_revision, &kv.key, event.r#type() == EventType::Delete);
+        }
+    }
+
     /// Adds a change of a key, unless it is known.
     fn add(&mut self, revision: Revision, key: &[u8], is_deletion: bool) -> &mut Change {
         let key = Bytes::copy_from_slice(key);
@@ -60,37 +59,6 @@ impl Changes {
             *if is_deletion { &mut change.deletions } else { &mut change.puts } += 1;
         }
         change
-    }
-
-    /// Reads the cluster's history up to the revision `newest`.
-    pub async fn of_cluster(host: &Host, client: &Client, keys: &Keys, newest: Revision) -> Result<Changes, String> {
-        let mut compacted = 1;
-        'again: loop {
-            let mut changes = Changes::since(compacted);
-            for (number, (key, range_end)) in keys.ranges() {
-                let create = pb::WatchCreateRequest { key, range_end, start_revision: compacted, ..Default::default() };
-                let mut responses = client.stream::<pb::WatchResponse>("Watch/Watch", requests(host, create)).await?;
-                let mut reached = 0;
-                while reached < newest {
-                    let response = responses.next().await?.ok_or("the watch has ended")?;
-                    if response.compact_revision > compacted {
-                        compacted = response.compact_revision;
-                        continue 'again;
-                    } else if response.canceled {
-                        return Err(format!("cannot watch the keys: {}", response.cancel_reason.escape_debug()));
-                    } else if response.events.is_empty() && !response.created {
-                        reached = response.header.unwrap_or_default().revision;
-                    }
-                    for (event, kv) in response.events.iter().filter_map(|event| Some((event, event.kv.as_ref()?))) {
-                        reached = kv.mod_revision;
-                        if keys.pattern_of(&kv.key) == Some(number) {
-                            changes.add(reached, &kv.key, event.r#type() == EventType::Delete);
-                        }
-                    }
-                }
-            }
-            return Ok(changes);
-        }
     }
 
     /// Adds the changes in an archive, from its newest base backwards, until there is a deletion. It stops at a gap or
@@ -148,26 +116,34 @@ impl Changes {
         let is_earlier = |base: &Point| since == 0 || base.revision < since;
         let span = archive.spans().into_iter().rfind(|span| is_earlier(&span.bases[0]) && span.last.revision >= since);
         for base in span.into_iter().flat_map(|span| span.bases).rev().filter(is_earlier) {
-            self.scan(archive, base, keys)?;
-            if is_enough(self) {
+            let is_whole = self.scan(archive, base, keys)?;
+            if !is_whole || is_enough(self) {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Adds the changes in an archive from a base up to the next one.
-    fn scan(&mut self, archive: &mut Archive<'_>, base: Point, keys: &Keys) -> Result<(), String> {
+    /// Adds the changes in an archive from a base up to the next one. Returns false if a standby has missed revisions
+    /// there. It adds only the changes after those, because they may hide a later deletion than any before them.
+    fn scan(&mut self, archive: &mut Archive<'_>, base: Point, keys: &Keys) -> Result<bool, String> {
         let known = archive.problems();
+        let mut since = base.revision;
         archive.scan(base, &mut |view| {
+            since = since.max(view.standby().and_then(|state| state.gap.as_ref()).map_or(0, |gap| gap.until));
             let records = view.records_between(view.revision(), view.revision());
             for record in records.iter().filter(|record| keys.pattern_of(record.key()).is_some()) {
                 self.add(view.revision(), record.key(), record.is_tombstone()).index = Some(view.applied());
             }
         })?;
         check_problems(archive, &known)?;
-        self.since = base.revision;
-        Ok(())
+        self.since = since;
+        if since > base.revision {
+            self.all = self.all.split_off(&since);
+            self.by_key.values_mut().for_each(|changes| *changes = changes.split_off(&since));
+            self.by_key.retain(|_, changes| !changes.is_empty());
+        }
+        Ok(since == base.revision)
     }
 
     /// Returns the last revision that changed one of the keys.
@@ -253,14 +229,4 @@ impl Changes {
 /// Fails if the archive has a problem that is not `known`.
 fn check_problems(archive: &Archive<'_>, known: &[Problem]) -> Result<(), String> {
     archive.problems().iter().find(|problem| !known.contains(problem)).map_or(Ok(()), |new| Err(new.to_string()))
-}
-
-/// Returns the request that creates a watcher, followed by progress requests.
-fn requests(host: &Host, create: pb::WatchCreateRequest) -> stream::BoxStream<'static, Vec<u8>> {
-    let encode = |request| pb::WatchRequest { request_union: Some(request) }.encode_to_vec();
-    let progress = stream::repeat(host.clone()).then(move |host| async move {
-        host.sleep(PROGRESS_INTERVAL).await;
-        encode(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
-    });
-    stream::iter([encode(RequestUnion::CreateRequest(create))]).chain(progress).boxed()
 }

@@ -4,11 +4,15 @@ use bytes::Bytes;
 use detcd_core::accounts::prefix_range;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::KeyValue;
+use prost::Message as _;
 
 use crate::config::arguments::Matching;
 
-/// The number of keys in one page of a range.
+/// The number of keys in the first page of a range. For each page, etcd counts all later keys under the lock of its
+/// index. So the pages grow, up to these limits.
 const PAGE_KEYS: i64 = 500;
+const PAGE_KEYS_MAX: i64 = 16_000;
+const PAGE_BYTES: usize = 8 << 20;
 
 /// The default of kube-apiserver's `--etcd-prefix`.
 const KUBERNETES_ROOT: &str = "/registry";
@@ -64,6 +68,12 @@ impl Keys {
         self.0.iter().map(range).enumerate()
     }
 
+    /// Returns a key that the user must be allowed to read.
+    pub fn first(&self) -> Bytes {
+        let (_, (key, _)) = self.ranges().next().expect("there is a pattern");
+        key
+    }
+
     /// Reads the keys at `revision`, page by page.
     pub async fn read<E>(
         &self,
@@ -72,10 +82,12 @@ impl Keys {
     ) -> Result<Vec<KeyValue>, E> {
         let mut found = Vec::new();
         for (number, (mut key, range_end)) in self.ranges() {
+            let mut limit = PAGE_KEYS;
             loop {
                 let range_end = range_end.clone();
-                let response =
-                    page(pb::RangeRequest { key, range_end, limit: PAGE_KEYS, revision, ..Default::default() }).await?;
+                let response = page(pb::RangeRequest { key, range_end, limit, revision, ..Default::default() }).await?;
+                let is_small = 2 * response.encoded_len() <= PAGE_BYTES;
+                limit = if is_small { limit * 2 } else { limit / 2 }.clamp(PAGE_KEYS, PAGE_KEYS_MAX);
                 let next = response.kvs.last().filter(|_| response.more).map(|last| [&last.key[..], b"\0"].concat());
                 // The copy frees the rest of the page.
                 let own = response.kvs.iter().filter(|kv| self.pattern_of(&kv.key) == Some(number));

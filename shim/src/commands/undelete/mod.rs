@@ -1,13 +1,16 @@
 //! `detcd undelete`: writes former values back into a running cluster, from its history or from an archive.
 
 mod changes;
+mod history;
 mod keys;
+mod lineage;
 mod write_back;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use detcd_core::StoreView;
 use detcd_core::api::{ReadRequest, Response, Status, read};
 use detcd_core::archive::{Archive, History, Point, Target};
 use detcd_core::encryption::Keyring;
@@ -20,7 +23,7 @@ use self::changes::Changes;
 use self::keys::Keys;
 use self::write_back::WriteBack;
 use crate::archive::ArchiveReader;
-use crate::client::{CallError, Client};
+use crate::client::{CallError, Client, Endpoints};
 pub use crate::config::arguments::{Matching, Undelete};
 use crate::config::location::Location;
 use crate::os::blocking::Blocking;
@@ -34,6 +37,7 @@ const CATCH_UP_SECONDS: u32 = 15;
 /// The cluster and the archive.
 struct Sources<'a> {
     host: &'a Host,
+    endpoints: &'a Endpoints,
     client: &'a Client,
     keys: Keys,
     /// The cluster's revision at the start.
@@ -82,16 +86,16 @@ async fn perform(host: &Host, args: &Undelete) -> Result<(), String> {
     let location =
         args.archive.as_deref().map(Location::parse).transpose().map_err(|why| format!("--archive-url: {why}"))?;
     let archive = location.zip(Some(args.keys.keyring()?));
-    let client = &args.client.resolve(host)?.connect_any().await?;
-    let (_, (key, _)) = keys.ranges().next().expect("there is a pattern");
-    let first = pb::RangeRequest { key, count_only: true, ..Default::default() };
+    let endpoints = &args.client.resolve(host)?;
+    let client = &endpoints.connect_any().await?;
+    let first = pb::RangeRequest { key: keys.first(), count_only: true, ..Default::default() };
     let header = client.call::<pb::RangeResponse>("KV/Range", &first).await?.header.unwrap_or_default();
-    let history = match &archive {
-        Some((location, keyring)) => find_history(client, location, keyring, ClusterId(header.cluster_id)).await?,
-        None => None,
-    };
-    let is_foreign = archive.as_ref().map_or(Ok(false), |(location, _)| is_foreign(location, history))?;
-    let sources = Sources { host, client, keys, revision: header.revision, archive, is_foreign, history };
+    let revision = header.revision;
+    let mut sources = Sources { host, endpoints, client, keys, revision, archive, is_foreign: false, history: None };
+    if let Some((location, keyring)) = &sources.archive {
+        sources.history = sources.find_history(location, keyring, ClusterId(header.cluster_id)).await?;
+        sources.is_foreign = lineage::is_foreign(location, sources.history)?;
+    }
     let changes =
         if args.target == Target::Newest { Some(sources.find_deletion(args.is_dry_run).await?) } else { None };
     let deletion = changes.as_ref().and_then(Changes::last_deletion);
@@ -125,31 +129,6 @@ async fn perform(host: &Host, args: &Undelete) -> Result<(), String> {
     write_back.refusals()
 }
 
-/// Returns the cluster's history. If the archive lacks that, as for etcd, returns that of the cluster's standby.
-async fn find_history(
-    client: &Client,
-    location: &Location,
-    keyring: &Keyring,
-    cluster: ClusterId,
-) -> Result<Option<History>, String> {
-    let own = client.history().await;
-    let blocking = &Blocking::new()?;
-    // The cluster's own history may suffice, so an archive that cannot be read is reported only where it is needed.
-    let Ok(reader) = ArchiveReader::new(blocking, location) else { return Ok(own) };
-    if reader.histories.iter().any(|history| Some(history.trunk()) == own) {
-        return Ok(own);
-    }
-    Ok(reader.standby_of(cluster, keyring).ok().flatten().or(own))
-}
-
-/// Returns whether `location` names another history than `own`, or a branch of it that has diverged.
-fn is_foreign(location: &Location, own: Option<History>) -> Result<bool, String> {
-    let Some((_, named)) = location.split_history() else { return Ok(false) };
-    let blocking = &Blocking::new()?;
-    let reader = ArchiveReader::new(blocking, location)?;
-    Ok(Some(named.trunk()) != own || Archive::open(&reader, named, &Keyring::default())?.is_shared())
-}
-
 /// Returns whether an error says that the member cannot read a value from disk.
 fn is_damage(error: &str) -> bool {
     error.contains(Status::ValueUnreadable.message())
@@ -160,7 +139,7 @@ impl Sources<'_> {
         if self.is_foreign {
             return Ok(Changes::default());
         }
-        match Changes::of_cluster(self.host, self.client, &self.keys, self.revision).await {
+        match self.read_history().await {
             // A watch does not get past a damaged value, so the archive replaces the history, as after a compaction.
             Err(why) if is_damage(&why) && self.archive.is_some() => Ok(Changes::since(self.revision)),
             changes => changes,
@@ -260,11 +239,15 @@ impl Sources<'_> {
         warnings.iter().for_each(|warning| print(format!("warning: {warning}")));
         print(format!("selected {}", describe_selected(&selected)));
         print(format!("the keys at revision {}, from the archive:", view.revision()));
-        let page = async |request| match read::execute(&view, &ReadRequest::Range(request), Default::default()) {
+        Ok(Former { keys: self.read_view(&view).await?, revision: view.revision(), is_archived: true })
+    }
+
+    async fn read_view(&self, view: &StoreView) -> Result<Vec<KeyValue>, String> {
+        let page = async |request| match read::execute(view, &ReadRequest::Range(request), Default::default()) {
             Ok(Response::Range(page)) => Ok(page),
             other => Err(format!("cannot read the keys: {other:?}")),
         };
-        Ok(Former { keys: self.keys.read(0, page).await?, revision: view.revision(), is_archived: true })
+        self.keys.read(0, page).await
     }
 
     async fn read_cluster(&self, revision: Revision) -> Result<Vec<KeyValue>, CallError> {

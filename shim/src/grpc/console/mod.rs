@@ -265,6 +265,8 @@ impl Console {
         let view = self.services.calls.view();
         if view.is_unloaded() {
             return Err(api::Status::Timeout);
+        } else if view.is_seeding() {
+            return Err(api::Status::Standby);
         }
         let rights = Rights::of(view, &self.services.users.caller(&metadata.credentials))?;
         let scan = move || {

@@ -8,10 +8,13 @@
 //!   Only a disk that is corrupt, or whose member may have been removed or is too old, may be refused.
 //! * If the others could commit without the member, a force bumps the revision and compacts, and changes nothing else.
 //! * After either, and another power loss, the member elects itself and commits an entry.
+//! * A standby that was seeded earlier in the run gets the same data, and its leases expire only after its promotion
+//!   (`standby.rs`).
 
 // `recovery` requires: 1.5 Snapshot; 4 --force-new-cluster
 
 mod procedures;
+mod standby;
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,7 +36,7 @@ use crate::disk::Disk;
 use crate::key_file::KeyFile;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed};
-use crate::prng::{nth, permille};
+use crate::prng::{below, nth, permille};
 
 /// The checker's name.
 pub const NAME: &str = "recovery";
@@ -53,6 +56,9 @@ pub struct RecoveryCheck {
     /// Committed entries in ascending order, each with the store's revision after it.
     committed: VecDeque<(LogIndex, Term, Revision)>,
     drills: u32,
+    /// A backup from earlier in the run, and the revision from which a newer one replaces it.
+    seed: Option<standby::Seed>,
+    next_seed_revision: Revision,
     excuses: Excuses,
 }
 
@@ -62,6 +68,8 @@ impl FromConfig for RecoveryCheck {
             keys: PerMachine::new(config.members.count(), |_| KeyFile::default()),
             committed: VecDeque::new(),
             drills: 0,
+            seed: None,
+            next_seed_revision: 2,
             excuses: Excuses::default(),
         }
     }
@@ -71,6 +79,11 @@ impl RecoveryCheck {
     fn stepped(&mut self, notes: &[Note], view: &StoreView) {
         if self.committed.back().is_some_and(|(newest, ..)| *newest >= view.applied()) {
             return;
+        }
+        if view.revision() >= self.next_seed_revision && self.drills < DRILLS_MAX {
+            let draw = nth(view.applied().0, view.digest().0 as u64);
+            self.next_seed_revision = view.revision().saturating_mul(2 + below(draw, 3).cast_signed());
+            self.seed = standby::Seed::of(view).or(self.seed.take());
         }
         for note in notes {
             if let Note::Applied { index, term, .. } = *note
@@ -103,6 +116,9 @@ impl RecoveryCheck {
         let Some(config) = &member.config else { return Ok(()) };
         let restored = procedures::back_up_and_restore(before, member.status.term, config, keys, nth(draw, 1));
         compare_restored(before, &restored.map_err(|why| finding!("after a restore of its backup, ").then(why))?)?;
+        if let Some(seed) = self.seed.as_ref().filter(|seed| seed.precedes(before)) {
+            standby::drill(seed, before, nth(draw, 3)).map_err(|why| finding!("its standby ").then(why))?;
+        }
         // Without its peers, the member cannot apply an entry that needs a damaged value.
         if disk.rotten_value_files().next().is_some() {
             self.excuses.count(Excuse::NotForced);

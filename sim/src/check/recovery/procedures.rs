@@ -22,6 +22,21 @@ const INTERRUPTED_WITHIN: u64 = 40;
 /// A member that needs more steps than this to start will never start.
 const STEPS_MAX: u32 = 100_000;
 
+/// Returns the backup file of `view`.
+pub(super) fn back_up(view: &StoreView, term: Term, draw: u64) -> Result<Vec<u8>, Finding> {
+    let mut writer = BackupWriter::new(view.clone(), term);
+    let piece_bytes = 1 << (10 + below(draw, 10));
+    let file = Vec::from_iter(std::iter::from_fn(|| writer.next_piece(piece_bytes))).concat();
+    if file.len() as u64 != writer.file_bytes() {
+        return Err(finding!("the file has {} bytes instead of {}", file.len(), writer.file_bytes()));
+    }
+    Ok(file)
+}
+
+pub(super) fn reader(file: &[u8]) -> impl Fn(u64, usize) -> Option<Vec<u8>> {
+    |offset, len| Some(file.get(usize::try_from(offset).ok()?..)?.get(..len)?.to_vec())
+}
+
 /// Backs up `view`, restores a cluster of one member from the backup, and returns the store that it starts with.
 pub(super) fn back_up_and_restore(
     view: &StoreView,
@@ -30,17 +45,11 @@ pub(super) fn back_up_and_restore(
     keys: &KeyFile,
     draw: u64,
 ) -> Result<StoreView, Finding> {
-    let mut writer = BackupWriter::new(view.clone(), term);
-    let piece_bytes = 1 << (10 + below(draw, 10));
-    let file = Vec::from_iter(std::iter::from_fn(|| writer.next_piece(piece_bytes))).concat();
-    if file.len() as u64 != writer.file_bytes() {
-        return Err(finding!("the file has {} bytes instead of {}", file.len(), writer.file_bytes()));
-    }
+    let file = back_up(view, term, draw)?;
     let name = config.name.clone().unwrap_or_else(|| "restored".into());
     let members = vec![Member { id: config.node_id, name, peer_urls: vec!["http://restored:2380".into()] }];
     let config = NodeConfig { members, joins: false, ..on_disk(config, &Disk::default()).0 };
-    let read = |offset, len| Some(file.get(usize::try_from(offset).ok()?..)?.get(..len)?.to_vec());
-    let state = restore(&read, &config, Revisions::default()).map_err(|error| error.to_string())?;
+    let state = restore(&reader(&file), &config, Revisions::default()).map_err(|error| error.to_string())?;
     let mut disk = Disk::default();
     write_member(&config, Some(keys.encryption(nth(draw, 3))), &state.view(), &mut |action| disk.perform(action))
         .map_err(|why| why.to_string())?;

@@ -312,6 +312,7 @@ impl Environment for Process {
             Limit::ResponsePiece => self.world.settings.response_piece_bytes,
             Limit::RangeStreams => self.world.settings.range_streams_max,
             Limit::WatchStreams => 65_536,
+            Limit::StandbyBacklog => 8 << 10,
             Limit::WaitingBytes => crate::settings::WAITING_BYTES_MAX,
             Limit::BusyCost => 20_000_u64.checked_div(self.world.settings.cpu_slowdown)? as usize,
         })

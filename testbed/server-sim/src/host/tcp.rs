@@ -29,6 +29,9 @@ pub(crate) const METRICS_PORT: u16 = 2381;
 /// How long data may stay unacknowledged without `TCP_USER_TIMEOUT`.
 pub(crate) const RETRIES_TIMEOUT: Nanos = 900 * SECOND;
 const KEEPALIVE_PROBES: u64 = 9;
+/// Where an HTTP/2 frame has its type, and the type with which a request begins.
+const FRAME_TYPE_OFFSET: usize = 3;
+const HEADERS_FRAME: u8 = 1;
 
 /// A machine, or `None` for the clients' host.
 pub(crate) type Site = Option<MachineId>;
@@ -43,6 +46,8 @@ pub(crate) struct Tcp {
     pub(super) listeners: BTreeMap<(MachineId, u16), Backlog>,
     /// The active faults that break connections, each with its machine.
     pub traps: Vec<(MachineId, Episode)>,
+    /// A request that is to arrive late.
+    pub late_request: Option<LateRequest>,
     /// For each connection end, the time of its next transmission or timeout.
     timers: BTreeSet<(Nanos, EndId)>,
     /// The task that handles the timers.
@@ -53,6 +58,15 @@ pub(crate) struct Tcp {
     prng: Prng,
     buffer_bytes: usize,
     last_number: u64,
+}
+
+/// Holds back one HTTP/2 request of a machine, and what follows on its connection, as a proxy would. The request arrives
+/// even if its sender has given up.
+pub(crate) struct LateRequest {
+    pub from: MachineId,
+    /// How many of the machine's requests pass before it.
+    pub passing: usize,
+    pub delay: Nanos,
 }
 
 #[derive(Debug, Default)]
@@ -111,6 +125,8 @@ pub(crate) struct End {
     unacknowledged_bytes: usize,
     retries: u32,
     stalled_until: Nanos,
+    /// When it has sent a [`LateRequest`], and when that arrives.
+    held: Option<(Nanos, Nanos)>,
     /// A connection fault, with the number of bytes that may still be written before it strikes.
     trap: Option<(usize, Episode)>,
 }
@@ -146,6 +162,7 @@ impl End {
             unacknowledged_bytes: 0,
             retries: 0,
             stalled_until: 0,
+            held: None,
             trap: None,
         }
     }
@@ -192,6 +209,7 @@ impl Tcp {
             connections: BTreeMap::new(),
             listeners: BTreeMap::new(),
             traps: Vec::new(),
+            late_request: None,
             timers: BTreeSet::new(),
             pump: None,
             topology: plan.topology.clone(),
@@ -344,6 +362,7 @@ impl Tcp {
     }
 
     pub(super) fn send(&mut self, id: EndId, mut bytes: Bytes, now: Nanos) {
+        self.hold_if_late(id, &bytes, now);
         let Ok(end) = self.end(id) else { return };
         if let Some((bytes_left, fault)) = end.trap.take_if(|(bytes_left, _)| *bytes_left < bytes.len()) {
             self.push(id, Payload::Data(bytes.split_to(bytes_left)), now);
@@ -352,6 +371,18 @@ impl Tcp {
             *bytes_left -= bytes.len();
         }
         self.push(id, Payload::Data(bytes), now);
+    }
+
+    fn hold_if_late(&mut self, id: EndId, bytes: &[u8], now: Nanos) {
+        let Some(late) = &mut self.late_request else { return };
+        let Some(end) = self.connections.get_mut(&id.0).map(|connection| &mut connection.ends[id.1]) else { return };
+        if end.site != Some(late.from) || bytes.get(FRAME_TYPE_OFFSET) != Some(&HEADERS_FRAME) {
+            return;
+        }
+        match late.passing.checked_sub(1) {
+            Some(passing) => late.passing = passing,
+            None => end.held = self.late_request.take().map(|late| (now, now + late.delay)),
+        }
     }
 
     pub(super) fn shut_down(&mut self, id: EndId, now: Nanos) {
@@ -421,8 +452,11 @@ impl Tcp {
         let bytes = if let Payload::Data(bytes) = &payload { bytes.len() } else { 0 };
         let due = now + self.latency(ends[side].site, ends[1 - side].site, now, bytes);
         let end = self.end(id).expect("it was there above");
+        // A cancellation comes a second after the late request, which has had its effect by then.
+        let released = end.held.map_or(0, |(at, until)| if now - at < SECOND { until } else { until + SECOND });
+        let due = due.max(released);
         end.unacknowledged_bytes += bytes;
-        end.unacknowledged.push_back(Segment { payload, sent_at: now, due });
+        end.unacknowledged.push_back(Segment { payload, sent_at: now.max(released), due });
         if end.unacknowledged.len() == 1 {
             self.schedule(due, id);
         }

@@ -54,6 +54,8 @@ pub(super) const DRILLS: &[(&str, Body)] = drills![
     rescue::database_copy,
     failover::stranded_member,
     standby::takeover,
+    standby::late_request,
+    standby::healing,
     standby::lost_source,
     accounts::older_files,
     accounts::proven_joins,

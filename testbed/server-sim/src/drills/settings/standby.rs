@@ -3,6 +3,8 @@
 
 // `takeover` requires: 1.8 Following; 1.8 Takeover
 // `takeover` forbids: 1.8 Following; 1.8 Takeover
+// `late_request` requires: 1.8 Takeover
+// `healing` requires: 1.8 Healing
 // `lost_source` requires: 1.8 Forced promotion
 // `lost_source` forbids: 1.8 Forced promotion
 
@@ -12,6 +14,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::standby::trouble;
+use detcd_core::types::LeaseId;
+use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use futures_util::future::{Either, join, join_all, select};
 use tokio::sync::oneshot;
@@ -20,7 +25,7 @@ use super::cluster::{Members, check_equal, check_error, machines, words};
 use crate::clients::raw::{PUT, RANGE};
 use crate::drills::{Drill, DrillResult};
 use crate::host::process::{Death, Process};
-use crate::host::tcp::CLIENT_PORT;
+use crate::host::tcp::{CLIENT_PORT, LateRequest};
 use crate::host::world::{MS, SECOND, host_name, sleep, within};
 use crate::launch::run_command;
 
@@ -36,6 +41,18 @@ const ATTEMPTS_MAX: usize = 8;
 /// What the command or the standby logs at each step of a takeover.
 const STEPS: [&str; 6] =
     ["took a step of a takeover", "checked: ", "fenced the source", "step=Drain", "drained: ", "stopped the source"];
+
+/// What the command says before a group of its requests, with about the most that the group has. "" is its start.
+const REQUESTS: [(&str, usize); 6] = [
+    ("", 120),
+    ("fencing the source", 1),
+    ("fencing the source", 16),
+    ("fenced the source", 16),
+    ("drained: ", 4),
+    ("stopped the source", 4),
+];
+/// Longer than the timeout of any request.
+const LATENESS: Nanos = 65 * SECOND;
 
 struct Clusters<'a> {
     drill: &'a Drill,
@@ -195,6 +212,35 @@ impl Clusters<'_> {
         Ok(())
     }
 
+    /// Checks that a promoted standby has all puts, and that the source has accepted none since.
+    async fn check_handover(&self) -> DrillResult {
+        let last_of_source = self.acknowledged[0].borrow().last().map(|(_, revision)| *revision);
+        let first_of_standby = self.acknowledged[1].borrow().first().map(|(_, revision)| *revision);
+        ensure!(
+            last_of_source < first_of_standby,
+            "both have accepted writes: {last_of_source:?}, {first_of_standby:?}"
+        );
+        self.check_puts(&[0, 1]).await
+    }
+
+    /// Returns whether one of `machines` takes a put within some seconds.
+    async fn takes_writes(&self, machines: &[MachineId]) -> bool {
+        let put = async {
+            while !join_all(machines.iter().map(|machine| self.put(*machine))).await.contains(&true) {
+                sleep(500 * MS).await;
+            }
+        };
+        within(15 * SECOND, put).await.is_some()
+    }
+
+    /// Waits until each member of the standby says that it does not follow, or that it does.
+    async fn wait_for_trouble(&self, is_expected: bool) -> DrillResult {
+        let agrees = |machine: &MachineId| trouble(&self.members.view(*machine)).is_some() == is_expected;
+        let otherwise =
+            if is_expected { "a standby without a source seems to follow" } else { "a standby does not heal" };
+        self.members.wait(otherwise, || self.standby.iter().all(agrees)).await
+    }
+
     async fn wait_for_standbys_put(&self) -> DrillResult {
         self.members.wait("a promoted standby takes no write", || !self.acknowledged[1].borrow().is_empty()).await
     }
@@ -227,14 +273,101 @@ pub(super) async fn takeover(drill: &Drill) -> DrillResult {
         Ok(())
     };
     clusters.under_writers(steps).await?;
-    let last_of_source = clusters.acknowledged[0].borrow().last().map(|(_, revision)| *revision);
-    let first_of_standby = clusters.acknowledged[1].borrow().first().map(|(_, revision)| *revision);
-    ensure!(last_of_source < first_of_standby, "both have accepted writes: {last_of_source:?}, {first_of_standby:?}");
-    clusters.check_puts(&[0, 1]).await?;
+    clusters.check_handover().await?;
     let mut client = members.client(standby[0]).await?;
     check_equal("the lease's TTL", client.lease_time_to_live(LEASE, None).await?.granted_ttl(), LEASE_TTL_S)?;
     check_equal("the roles", client.role_list().await?.roles(), &["late".to_string()])?;
     check_equal("the compacted revision", client.hash_kv(0).await?.compact_version(), 2)
+}
+
+/// One request of the command arrives after its timeout. Then one cluster takes writes, or the command has said what it
+/// does not know, and its advice works.
+pub(super) async fn late_request(drill: &Drill) -> DrillResult {
+    let clusters = Clusters::start(drill).await?;
+    let Clusters { members, source, standby, operator, .. } = &clusters;
+    let (line, count) = REQUESTS[drill.pick(10, REQUESTS.len())];
+    let (found, reached) = oneshot::channel();
+    members.probes().awaited_line = Some((line, found));
+    let delay = async {
+        if line.is_empty() || within(20 * SECOND, reached).await.is_some() {
+            let late = LateRequest { from: *operator, passing: drill.pick(11, count), delay: LATENESS };
+            members.world.lock().tcp.late_request = Some(late);
+        }
+        members.world.now() + LATENESS + 5 * SECOND
+    };
+    let stop_command = clusters.stop_command();
+    let (arrives_by, result) = join(delay, clusters.run(&stop_command)).await;
+    let was_delayed = members.world.lock().tcp.late_request.take().is_none();
+    let has_advice = result.as_ref().is_err_and(|error| error.contains("repeat"));
+    if has_advice && drill.flip(12) {
+        clusters.insist(&stop_command).await?;
+    } else if has_advice {
+        clusters.revive(source).await?;
+        clusters.insist("--undo").await?;
+    }
+    if was_delayed {
+        sleep(arrives_by.saturating_sub(members.world.now())).await;
+    }
+    clusters.revive(source).await?;
+    let is_promoted = members.view(standby[0]).standby().is_none();
+    ensure!(is_promoted || result.is_err(), "a takeover succeeds without a promotion");
+    let serving = if is_promoted { standby } else { source };
+    ensure!(clusters.takes_writes(serving).await, "no cluster takes writes after a late request, and {result:?}");
+    clusters.put(if is_promoted { source[0] } else { standby[0] }).await;
+    if !is_promoted {
+        ensure!(clusters.acknowledged[1].borrow().is_empty(), "a standby takes a write beside its source");
+        return Ok(());
+    }
+    clusters.check_handover().await
+}
+
+/// A standby says so while it does not follow. It catches up from a snapshot, also across a compaction and if it is
+/// killed meanwhile, and keeps what it had before a gap.
+pub(super) async fn healing(drill: &Drill) -> DrillResult {
+    let clusters = Clusters::start(drill).await?;
+    let Clusters { members, source, standby, .. } = &clusters;
+    members.client(source[0]).await?.put("gone", "", None).await?;
+    members.wait("a standby gets no put", || members.view(standby[0]).get(&"gone".into()).is_some()).await?;
+    source.iter().for_each(|machine| members.kill(*machine));
+    clusters.wait_for_trouble(true).await?;
+    standby.iter().for_each(|machine| members.kill(*machine));
+    clusters.revive(source).await?;
+    let mut client = members.client(source[0]).await?;
+    client.delete("gone", None).await?;
+    client.lease_grant(LEASE_TTL_S, Some(etcd_client::LeaseGrantOptions::new().with_id(LEASE))).await?;
+    client.put("leased", "", Some(etcd_client::PutOptions::new().with_lease(LEASE))).await?;
+    for _ in 0..20 {
+        clusters.put(source[0]).await;
+    }
+    let has_gap = drill.flip(10);
+    if has_gap {
+        client.compact(members.view(source[0]).revision() - drill.pick(11, 10) as i64, None).await?;
+    }
+    let steps = async {
+        let (found, fetches) = oneshot::channel();
+        members.probes().awaited_line = Some(("fetching a snapshot of the source", found));
+        let strike = async {
+            retry_unless!(within(20 * SECOND, fetches).await.is_some(), "a standby far behind fetches no snapshot");
+            sleep(drill.pick(12, 60) as u64 * MS).await;
+            clusters.strike(13);
+            Ok(())
+        };
+        // The strike may kill a member that is not ready yet.
+        let (_, struck): (_, DrillResult) = join(clusters.revive(standby), strike).await;
+        struck?;
+        clusters.revive_all().await?;
+        clusters.wait_for_trouble(false).await?;
+        let view = members.view(standby[0]);
+        check_equal("the lease's TTL", view.lease_ttl_s(LeaseId(LEASE)), Some(LEASE_TTL_S))?;
+        let gap = view.standby().and_then(|state| state.gap.clone());
+        check_equal("whether it reports a gap", gap.is_some(), has_gap)?;
+        ensure!(gap.as_ref().is_none_or(|gap| gap.kept_in.contains("former-")), "no former data is kept: {gap:?}");
+        clusters.insist(&clusters.stop_command()).await?;
+        clusters.wait_for_standbys_put().await
+    };
+    clusters.under_writers(steps).await?;
+    clusters.check_handover().await?;
+    check_equal("the keys that were deleted", members.client(standby[0]).await?.get("gone", None).await?.count(), 0)
 }
 
 /// Only `--force` promotes without the source, and only if the source does not serve. Watchers then list again.
