@@ -65,7 +65,7 @@ pub(super) async fn until_promoted(
             _ => trouble.or(error),
         };
         if let Some(error) = warning.due(error, calls.host().now()) {
-            tracing::warn!(error, "the standby does not match its source");
+            tracing::warn!(error, "the standby does not follow or match its source");
         }
         if let Some((state, lapse)) = state.zip(lapse)
             && state.lapse != lapse

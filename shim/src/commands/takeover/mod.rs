@@ -95,6 +95,10 @@ async fn perform(host: &Host, args: &Takeover) -> Result<String, String> {
             Ok(format!("nothing to do: {url} has been promoted\n"))
         };
     };
+    if standby.report.incarnation == 0 && !args.is_forced {
+        // A fence is known by it.
+        return Err("the standby has no incarnation ID yet; start all its members, and repeat this command".into());
+    }
     let endpoints = args.source_endpoints.clone().unwrap_or_else(|| standby.report.source_endpoints.clone());
     let endpoints = ClientFlags { endpoints, ..args.client.clone() }.resolve(host);
     let advertised = if args.source_endpoints.is_some() { Vec::new() } else { state.source_urls.clone() };

@@ -13,6 +13,8 @@ use crate::grpc::standby::{Step, TAKEOVER, TakeoverRequest, TakeoverResponse};
 use crate::standby::preflight::Preflight;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a member may take to answer beyond the deadline.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The voters of the standby.
 pub(super) struct Standby {
@@ -90,7 +92,8 @@ impl Standby {
         let host = &self.endpoints.host;
         for voter in &self.voters {
             loop {
-                let report = call(voter, Step::Report, None).await?;
+                let report = host.within(deadline.since(host.now()) + REPORT_TIMEOUT, call(voter, Step::Report, None));
+                let report = report.await.ok_or_else(|| format!("{}: timed out", voter.url))??;
                 if report.takeover_urls.is_empty() || report.is_listening {
                     break;
                 } else if report.state.is_some_and(|state| !state.is_drained) {

@@ -2,6 +2,9 @@
 //!
 //! `DETCD_STANDBY_ROUNDS` sets the number of comparisons under the random load, and `DETCD_STANDBY_SOURCE` its etcd.
 
+mod following;
+mod takeover;
+
 use detcd_tests::calls::wait_for;
 use detcd_tests::differential::Writer;
 use detcd_tests::http1::Request;
@@ -144,31 +147,6 @@ fn etcds_keys_are_undeleted_from_the_archive_of_its_standby_which_then_takes_its
 }
 
 #[test]
-fn a_standby_stops_for_good_at_a_revision_that_its_source_has_compacted() {
-    let source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
-    let archive = source.folder().join("archive");
-    let mut standby = standby_of(&source, 1, &["--archive-url", text(&archive)]);
-    let archive_now = |standby: &Cluster| detcd(&["archive-now", "--endpoints", &standby.endpoints()[0]]);
-    assert!(archive_now(&standby).0);
-    standby.kill(0);
-    with_client(&source, fill);
-    standby.restart(0).expect("it restarts");
-    wait_for("the report", || metric(&standby, "detcd_standby_status{state=\"stopped\"}") == 1);
-    let (is_done, said) = takeover(&standby, &["--stop-command", "false"]);
-    for said in [said, errors(&standby)] {
-        assert!(!is_done && said.contains("the source has compacted revision 2"), "{said}");
-    }
-    let (is_done, said) = archive_now(&standby);
-    assert!(!is_done && said.contains("may lack writes of its source"), "{said}");
-    let saved = source.folder().join("saved");
-    let listed: Value = serde_json::from_str(&detcd(&["verify", text(&archive), "-w", "json"]).1).expect("JSON");
-    let time = listed["spans"][0]["last"]["time"].as_str().expect("a time");
-    let (_, said) = detcd(&["verify", text(&archive), "--time", time, "--save", text(&saved)]);
-    assert!(said.contains("a standby records when it got each revision"), "{said}");
-    assert!(writes(&source));
-}
-
-#[test]
 fn a_source_with_another_value_is_reported_and_not_taken_over() {
     let Some(server) = etcd::peer("a standby that differs from etcd") else { return };
     let mut source = Cluster::start(&sole(&server)).expect("it comes up");
@@ -225,121 +203,4 @@ fn a_source_that_wants_a_user_is_not_taken_for_lost_and_seeds_only_for_root() {
     let (is_done, said) = detcd(&flags);
     assert!(!is_done && said.contains("a user with the root role is needed"), "{said}");
     standby_of(&source, 1, &["--standby-user=root:word"]);
-}
-
-#[test]
-fn a_takeover_compares_the_hashes_again_if_the_standby_has_reconnected() {
-    let mut source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
-    assert!(writes(&source));
-    let standby = standby_of(&source, 1, &[]);
-    wait_for("equal hashes", || metric(&standby, "detcd_standby_equal_revision") == 2);
-    source.kill(0);
-    source.restart(0).expect("it restarts");
-    assert!(writes(&source));
-    wait_for_revision(&standby, 3);
-    let (is_done, said) = takeover(&standby, &["--stop-command", &format!("kill -9 {}", source.pids()[0])]);
-    assert!(is_done && said.contains("equal hashes at revision 3"), "{said}");
-}
-
-#[test]
-fn a_dry_run_finds_that_the_standby_has_copied_a_diverged_member() {
-    let Some(program) = etcd::peer("a standby of a diverged etcd member") else { return };
-    let mut source = Cluster::start(&ClusterOptions { program, members: 3, flags: Vec::new() }).expect("it comes up");
-    with_client(&source, async |client| client.put("k", "the original value", None).await).expect("it writes");
-    // A linearizable read, so that the member has applied the put.
-    keys(&source);
-    alter_original_value(&mut source, 0);
-    let standby = standby_of_first(&source);
-    let (is_done, said) = takeover(&standby, &["--dry-run"]);
-    assert!(!is_done && said.contains("another hash at revision 2"), "{said}");
-    with_client(&source, async |client| client.compact(2, None).await).expect("it compacts");
-    source.terminate(1).expect("it stops");
-    source.restart(1).expect("it restarts");
-    let (is_done, said) = takeover(&standby, &["--dry-run"]);
-    assert!(!is_done && !said.contains("a compaction kept"), "{said}");
-}
-
-#[test]
-fn a_dry_run_tells_users_that_change_from_a_voter_with_other_users() {
-    let Some(program) = etcd::peer("a takeover from an etcd whose users change") else { return };
-    let mut source = Cluster::start(&ClusterOptions { program, members: 3, flags: Vec::new() }).expect("it comes up");
-    let standby = standby_of_first(&source);
-    let mut roles: u64 = 0;
-    for _ in 0..3 {
-        let (_, said) = std::thread::scope(|scope| {
-            let dry_run = scope.spawn(|| takeover(&standby, &["--dry-run"]));
-            with_client(&source, async |client| {
-                while !dry_run.is_finished() {
-                    roles += 1;
-                    client.role_add(format!("role {roles}")).await.expect("it adds");
-                    tokio::time::sleep(std::time::Duration::from_millis(2)).await;
-                }
-            });
-            dry_run.join().expect("no panic")
-        });
-        assert!(!said.contains("other data"), "{said}");
-    }
-    wait_for("a dry run that passes", || takeover(&standby, &["--dry-run"]).0);
-
-    let stored = |revision: u64| [&b"authRevision"[..], &revision.to_be_bytes()].concat();
-    alter_database(&mut source, 2, &stored(roles + 1), &stored(roles + 2));
-    let difference = format!("auth revision {} against {}", roles + 1, roles + 2);
-    wait_for("the refusal", || takeover(&standby, &["--dry-run"]).1.contains(&difference));
-}
-
-#[test]
-fn a_source_that_refuses_tls_is_not_taken_for_lost() {
-    let source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
-    let standby = standby_of(&source, 1, &[]);
-    let url = source.endpoints()[0].replace("http:", "https:");
-    let (is_done, said) = takeover(&standby, &["--force", "--source-endpoints", &url]);
-    assert!(!is_done && said.contains("the source runs, but not with these flags") && !writes(&standby), "{said}");
-}
-
-#[test]
-fn a_source_is_not_taken_for_lost_if_only_the_listed_member_is_down() {
-    let options = ClusterOptions { program: launch::detcd(), members: 3, flags: Vec::new() };
-    let mut source = Cluster::start(&options).expect("it comes up");
-    let standby = standby_of_first(&source);
-    source.kill(0);
-    let put = async || Client::connect(&source.endpoints()[1..], None).await?.put("k", "", None).await;
-    wait_for("a leader", || block_on(put()).is_ok());
-    wait_for("the broken session", || errors(&standby).contains(&source.endpoints()[0]));
-    let (is_done, said) = takeover(&standby, &["--force"]);
-    assert!(!is_done && said.contains("the source still serves") && !writes(&standby), "{said}");
-}
-
-#[test]
-fn a_takeover_fails_on_a_cluster_that_never_was_a_standby() {
-    let cluster = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
-    let (is_done, said) = takeover(&cluster, &["--stop-command", "true"]);
-    assert!(!is_done && said.contains("has not taken over"), "{said}");
-}
-
-#[test]
-fn an_undo_fails_if_it_leaves_the_fence_of_an_earlier_seed() {
-    let source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
-    let first = standby_of_first(&source);
-    let second = standby_of_first(&source);
-    let (is_done, said) = takeover(&first, &["--stop-command", "true", "--timeout", "200ms"]);
-    assert!(!is_done && !writes(&source), "{said}");
-    let (is_done, said) = takeover(&second, &["--undo"]);
-    assert!(!is_done && said.contains("still fenced") && !writes(&source), "{said}");
-}
-
-#[test]
-fn a_standby_catches_up_with_more_than_fits_into_one_response() {
-    let Some(program) = etcd::peer("a standby with a large backlog") else { return };
-    let source = Cluster::start(&sole(&program)).expect("it comes up");
-    let mut standby = standby_of_first(&source);
-    standby.kill(0);
-    let revision = with_client(&source, async |client| {
-        for _ in 0..40 {
-            client.put("large", vec![0; 1 << 20], None).await.expect("it writes");
-        }
-        client.put("last", "", None).await.expect("it writes").header().expect("a header").revision()
-    });
-    standby.restart(0).expect("it restarts");
-    wait_for_revision(&standby, revision);
-    wait_for("the end of the earlier watches", || metric(&source, "etcd_debugging_mvcc_watch_stream_total") == 1);
 }
