@@ -450,6 +450,7 @@ section_recovery() {
 }
 
 # A standby follows each minor release of etcd under random requests and kills, and takes over under a kube-apiserver.
+# Its return after an absence is timed in etcd.
 section_standby() {
     needs_etcd
     needs_conda kubernetes-server=1.34.3
@@ -465,6 +466,8 @@ section_standby() {
     cargo build --locked --release --bin detcd --bin detcd-load
     python3 -B tests/procedures/takeover.py target/release/{detcd,detcd-load} \
         target/ci/etcd/{etcd,etcdctl,etcdutl} target/ci/kubernetes-server/bin "${STANDBY_MEGABYTES:-50}"
+    heading "standby: return"
+    python3 -B tests/procedures/standby_return.py target/release/{detcd,detcd-load} target/ci/etcd/etcd{-3.5,}
 }
 
 # The steps that other tools take with etcd's files, and discovery through a real etcd.

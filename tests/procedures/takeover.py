@@ -1,9 +1,10 @@
-"""Measures a standby of three etcd members with TLS and users, and takes over under a kube-apiserver:
+"""Measures a standby of three etcd members with TLS, users and a learner, and takes over under a kube-apiserver:
 
     python3 -B tests/procedures/takeover.py DETCD DETCD_LOAD ETCD ETCDCTL ETCDUTL KUBERNETES_DIR [MEGABYTES]
 
-It fails if a write or an event is lost, if the kube-apiserver lists again, or if writes pause for 2 s. It then goes
-back to etcd. The lag and the source's CPU time are only printed, because they depend on the machine.
+It fails if a write or an event is lost, if the kube-apiserver lists again, or if the first write comes 2 s after
+the fence. It then goes back to etcd. The lag, the source's CPU time and the stalls of the hashes are only printed,
+because they depend on the machine. With `TAKEOVER_ONLY=1`, it measures neither the lag nor the CPU time.
 """
 
 import itertools
@@ -20,12 +21,14 @@ import time
 import urllib.request
 from pathlib import Path
 
-from cluster import Background, Cluster, arguments, certificate, encode, run, wait_for
+import cluster as clusters
+from cluster import Background, Cluster, arguments, certificate, encode, free_ports, run, wait_for
 from kubernetes import api_server
 
 WRITES_PER_S = 3000
 LOAD_S = 10
 PAUSE_MAX_S = 2
+MEASURES_COSTS = not os.environ.get("TAKEOVER_ONLY")
 MAPS = "api/v1/namespaces/default/configmaps"
 QUOTA = ["--quota-backend-bytes", 4 << 30]
 
@@ -143,15 +146,19 @@ class Workload:
         return sum(map(int, counts))
 
     def across(self, name, move):
-        """Calls `move` under the writer, and checks that nothing is lost. Returns the longest pause."""
+        """Calls `move` under the writer, and checks that nothing is lost. Returns the longest pause of the writes that
+        end after the time which `move` returns."""
         self.advance()
         first = len(self.acknowledged) - 1
         lists = self.lists()
-        move()
+        began = move() or 0
         self.advance()
         acknowledged = dict(self.acknowledged)
         times = list(acknowledged.values())[first:]
-        pause = max(later - earlier for earlier, later in itertools.pairwise(times))
+        pauses = [(later > began, later - earlier) for earlier, later in itertools.pairwise(times)]
+        pause = max(length for is_later, length in pauses if is_later)
+        if before := [length for is_later, length in pauses if not is_later]:
+            print(f"{name}: before the fence, the hashes paused writes for up to {max(before):.2f} s")
         wait_for("all events", lambda: acknowledged.keys() <= set(self.events))
         assert self.watcher.is_alive() and len(set(self.events)) == len(self.events)
         assert acknowledged.keys() <= {item["metadata"]["name"] for item in self.kubernetes.call(MAPS)["items"]}
@@ -173,17 +180,46 @@ def go_back(setup, source, standby):
     source.start()
 
 
+def add_learner(setup, source):
+    ports = free_ports(2)
+    learner = source.enter_context(Cluster(setup.etcd, setup.folder / "learner", 1, QUOTA, setup.tls, ports))
+    add = [setup.etcdctl, *setup.client_flags(source), "member", "add", "learner", "--learner"]
+    add.append(f"--peer-urls=http://127.0.0.1:{ports[1]}")
+    # etcd refuses until its members have been connected for some seconds.
+    added = wait_for("the addition", lambda: subprocess.run(add, capture_output=True, text=True, check=False).stdout)
+    members = re.search(r'ETCD_INITIAL_CLUSTER="(.*)"', added)[1]
+    learner.members[0].command += ["--name=learner", f"--initial-cluster={members}", "--initial-cluster-state=existing"]
+    return learner.start()
+
+
+def take_over(command):
+    """Runs the takeover, and returns when it has raised the fence."""
+    fenced_at = None
+    output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    with subprocess.Popen([str(word) for word in command], **output) as process:
+        for line in process.stdout:
+            fenced_at = time.monotonic() if line.startswith("fencing") else fenced_at
+            print(f"{time.monotonic() - fenced_at:5.2f} s" if fenced_at else " " * 7, line, end="", flush=True)
+    assert process.returncode == 0 and fenced_at
+    return fenced_at
+
+
 def write_megabyte(source, number):
     puts = [{"key": encode(f"/filler/{number}/{n}"), "value": encode(os.urandom(50_000).hex())} for n in range(10)]
     return source.call("kv/txn", {"success": [{"request_put": put} for put in puts]})
 
 
 def main(setup, megabytes):
+    clusters.TIMEOUT_S += megabytes // 5
     # Six members may not reach the rate on a small machine.
-    with Cluster(setup.etcd, setup.folder / "sole", 1, QUOTA, setup.tls) as source:
-        measure_costs(setup, source.start())
+    if MEASURES_COSTS:
+        with Cluster(setup.etcd, setup.folder / "sole", 1, QUOTA, setup.tls) as source:
+            measure_costs(setup, source.start())
     with Cluster(setup.etcd, setup.folder / "etcd", flags=QUOTA, tls=setup.tls) as source:
-        measure_costs(setup, source.start())
+        source.start()
+        if MEASURES_COSTS:
+            measure_costs(setup, source)
+        learner = add_learner(setup, source)
         etcdctl = [setup.etcdctl, *setup.client_flags(source), "--command-timeout=60s"]
         for number in range(megabytes):
             wait_for("a transaction", lambda number=number: write_megabyte(source, number))
@@ -199,11 +235,9 @@ def main(setup, megabytes):
             wait_for("equal hashes", lambda: standby.metric(standby.urls[0], "detcd_standby_equal_revision"))
             print(f"the seed of {megabytes} MB and its comparison took {time.monotonic() - begin:.0f} s", flush=True)
             takeover = [setup.detcd, "takeover", *setup.client_flags(standby), "--user=root:r"]
-            begin = time.monotonic()
             wait_for("the conditions", lambda: subprocess.run([*takeover, "--dry-run"], check=False).returncode == 0)
-            print(f"the dry run and its comparison took {time.monotonic() - begin:.1f} s", flush=True)
-            stop = "kill -9 " + " ".join(str(member.process.pid) for member in source.members)
-            pause = workload.across("takeover", lambda: run(*takeover, "--stop-command", stop))
+            stop = "kill -9 " + " ".join(str(member.process.pid) for member in source.members + learner.members)
+            pause = workload.across("takeover", lambda: take_over([*takeover, "--stop-command", stop]))
             workload.across("going back", lambda: go_back(setup, source, standby))
             assert pause < PAUSE_MAX_S
 

@@ -50,10 +50,12 @@ pub(super) async fn standing(client: &Client) -> Result<Standing, CallError> {
     })
 }
 
-/// Connects to each voter, through the given endpoints or else its advertised URLs. Also returns the others.
+/// Connects to each voter, through the given endpoints or else its advertised URLs. Also returns the others. The
+/// cluster `successor` may have taken the address of a voter that has stopped.
 pub(super) async fn connect_voters(
     endpoints: &Endpoints,
     first: &Client,
+    successor: Option<u64>,
 ) -> Result<(Vec<Client>, Vec<pb::Member>), String> {
     let listed = first.members().await?;
     let cluster_id = listed.header.unwrap_or_default().cluster_id;
@@ -71,7 +73,7 @@ pub(super) async fn connect_voters(
         let header = status.header.unwrap_or_default();
         if header.cluster_id != cluster_id && url == first.url {
             return Err(format!("{url} is a proxy; list the members themselves in --endpoints"));
-        } else if header.cluster_id != cluster_id && id.is_none() {
+        } else if header.cluster_id != cluster_id && id.is_none() && Some(header.cluster_id) != successor {
             return Err(format!("--endpoints: {url} and {} belong to different clusters", first.url));
         }
         if let Some(at) = unreached.iter().position(|it| it.id == header.member_id && header.cluster_id == cluster_id) {

@@ -67,7 +67,7 @@ async fn corrupt_alarms(client: &Client) -> Result<Vec<pb::AlarmMember>, CallErr
 }
 
 async fn begin(endpoints: &Endpoints, file: &Path) -> Result<String, String> {
-    let (voters, unreached) = connect_voters(endpoints, &endpoints.connect_any().await?).await?;
+    let (voters, unreached) = connect_voters(endpoints, &endpoints.connect_any().await?, None).await?;
     let alarms = corrupt_alarms(&voters[0]).await?;
     if alarms.iter().any(|alarm| Fence::of(alarm).is_some()) {
         return Err("a takeover has fenced this cluster; finish it, or run `detcd takeover --undo`".into());

@@ -178,8 +178,11 @@ impl Services {
         self.standby.get().ok_or_else(|| refusal("the member runs without --standby-of".into()))
     }
 
-    /// Adds the lag to the status of a standby's leader.
+    /// Adds the lag to the status of a standby's leader, and to that of any member the former data that it keeps.
     pub(super) fn add_lag(&self, status: &mut pb::StatusResponse) {
+        if let Some(names) = self.standby.get().map(|it| it.former_data()).filter(|names| !names.is_empty()) {
+            status.errors.push(format!("its data directory has former data: {}", names.join(", ")));
+        }
         let own = self.standby.get().map_or_else(|| self.calls.published().following(), |it| it.following());
         let Some(following) = own else { return };
         if self.calls.view().standby().is_some() {

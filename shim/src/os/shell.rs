@@ -4,11 +4,11 @@ use std::io;
 use std::path::Path;
 use std::process::Stdio;
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::process::Child;
 
 use super::environment;
-use super::fs::fs;
+use super::fs::{fs, names_in};
 
 pub(crate) const SHELL: &str = "/bin/sh";
 
@@ -56,19 +56,35 @@ pub(crate) fn program(words: &[String]) -> tokio::process::Command {
     program
 }
 
-/// A command in a process group of its own, which shares this process's output. Dropping this kills the group.
+/// A command in a process group of its own, which shares this process's output. Dropping this kills the group,
+/// and the descendants that have left it.
 pub(crate) struct Running {
     /// `None` in a simulation, where a command ends at once.
     child: Option<Child>,
     group: Option<Pid>,
     /// A shell in the group that kills it if this process dies, because the terminal's signals do not reach the group.
     guard: Option<Child>,
+    /// The value of [`MARK`] in the command's environment.
+    mark: String,
+}
+
+/// The variable by which the descendants of a command are known if they leave its group, as under `timeout`.
+const MARK: &str = "DETCD_COMMAND_ID";
+
+/// Returns the processes whose environment has the mark. Only Linux shows that.
+fn marked(mark: &str) -> Vec<Pid> {
+    let variable = format!("{MARK}={mark}");
+    let has_mark = |id: &String| {
+        let variables = fs().read(&Path::new("/proc").join(id).join("environ")).unwrap_or_default();
+        variables.split(|byte| *byte == 0).any(|it| it == variable.as_bytes())
+    };
+    names_in(Path::new("/proc")).filter(has_mark).filter_map(|id| Pid::from_raw(id.parse().ok()?)).collect()
 }
 
 impl Running {
     pub fn start(command: &str) -> io::Result<Running> {
         let words = words(command, has_shell())?;
-        let mut running = Running { child: None, group: None, guard: None };
+        let mut running = Running { child: None, group: None, guard: None, mark: String::new() };
         if let Some(environment) = environment::current() {
             return environment.run_program(&words).map(|_| running);
         }
@@ -79,7 +95,10 @@ impl Running {
         }
         let id_of = |child: &Child| child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         running.group = running.guard.as_ref().and_then(id_of);
-        let child = program(&words).stdin(Stdio::null()).process_group(Pid::as_raw(running.group)).spawn()?;
+        running.mark = format!("{}-{}", std::process::id(), super::host::wall_clock().as_nanos());
+        let mut program = program(&words);
+        let child =
+            program.env(MARK, &running.mark).stdin(Stdio::null()).process_group(Pid::as_raw(running.group)).spawn()?;
         running.group = running.group.or(id_of(&child));
         running.child = Some(child);
         Ok(running)
@@ -103,8 +122,13 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        if let Some(group) = self.group {
-            let _ = kill_process_group(group, Signal::KILL);
+        let Some(group) = self.group else { return };
+        let _ = kill_process_group(group, Signal::KILL);
+        // One of them may start another meanwhile.
+        let mut killed = Vec::new();
+        while let Some(next) = marked(&self.mark).into_iter().find(|id| !killed.contains(id)) {
+            let _ = kill_process(next, Signal::KILL);
+            killed.push(next);
         }
     }
 }

@@ -24,7 +24,7 @@ use std::time::Duration;
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, StandbyChange};
 use detcd_core::standby::{costs, has_users_of};
-use detcd_core::types::{ClusterId, Revision};
+use detcd_core::types::{ClusterId, NodeId, Revision};
 use detcd_core::{Instant, NodeStatus, Role, StoreView};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -286,16 +286,22 @@ impl Standby {
     async fn follow_while_leading(&self, mut demands: mpsc::Receiver<Demand>) {
         let mut status = self.calls.published().status();
         let leads = |status: &NodeStatus| status.role == Role::Leader;
+        // Until then, the cluster may have been down for any time.
+        let mut has_had_leader = false;
         loop {
+            let is_elected = |status: &NodeStatus| {
+                has_had_leader |= status.leader != NodeId(0) && !leads(status);
+                leads(status)
+            };
             tokio::select! {
                 biased;
-                is_alive = async { status.wait_for(leads).await.is_ok() } => if !is_alive { return },
+                is_alive = async { status.wait_for(is_elected).await.is_ok() } => if !is_alive { return },
                 () = refuse(&mut demands, "this member is not the standby's leader") => {}
             }
             let behind_since = Some(self.calls.host().now());
             // A lapse lasts until this leader has caught up.
             let has_lapsed = self.calls.view().standby().is_some_and(|state| !state.lapse.is_empty());
-            let lag = if has_lapsed { report::LAPSE_LAG } else { Duration::ZERO };
+            let lag = if has_lapsed || !has_had_leader { report::LAPSE_LAG } else { Duration::ZERO };
             *lock(&self.progress) = Some(Progress { lag, behind_since, ..Progress::default() });
             tokio::select! {
                 biased;
@@ -303,6 +309,7 @@ impl Standby {
                 () = self.run_sessions(&mut demands) => {}
             }
             *lock(&self.progress) = None;
+            has_had_leader = true;
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use detcd_core::backup::{CatchUp, CatchUpError, users_of_backup};
+use detcd_core::backup::{BackupHistory, CatchUp, CatchUpError, users_of_backup};
 use detcd_core::proto::etcdserverpb::StandbyChange;
 use detcd_core::standby::{can_heal, describe_gap};
 use detcd_core::{Instant, StoreView};
@@ -15,12 +15,14 @@ use super::scratch::check_space;
 use super::{Interruption, POLL_INTERVAL, Scratch, Session, Snapshot, Standby, lock};
 use crate::config::Config;
 use crate::os::durable;
-use crate::os::fs::fs;
+use crate::os::fs::{fs, names_in};
 
 /// The pause after a snapshot is this many times as long as it took.
 const PAUSE_FACTOR: u32 = 10;
 /// How long a member that has just started may take to verify its archive.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(2);
+const FORMER_PREFIX: &str = "former-";
 
 /// Puts the next snapshot off, however this one ends.
 struct Fetching<'a>(&'a Standby, Instant);
@@ -58,6 +60,13 @@ impl Standby {
         Snapshot::fetch(&endpoints, &client, &Scratch::of(&self.config)).await
     }
 
+    /// Returns the names of the directories in which this member keeps former data.
+    pub fn former_data(&self) -> Vec<String> {
+        let mut names = Vec::from_iter(names_in(&self.config.data_dir).filter(|name| name.starts_with(FORMER_PREFIX)));
+        names.sort();
+        names
+    }
+
     /// Makes sure that `view` outlasts a new seed, and returns where it is. The source may have been restored from a
     /// backup, and then lacks some of it.
     async fn keep_former(&self, view: StoreView) -> Result<String, String> {
@@ -71,7 +80,7 @@ impl Standby {
         if self.config.backups.archive.is_some() && host.within(ARCHIVE_TIMEOUT, archived).await.is_some() {
             return Ok("the archive".into());
         }
-        let dir = self.config.data_dir.join(format!("former-{revision}"));
+        let dir = self.config.data_dir.join(format!("{FORMER_PREFIX}{revision}"));
         let place = format!("{} of member {}", dir.display(), self.config.name);
         let parent = self.config.data_dir.clone();
         let config = Config { data_dir: parent.join("former.tmp"), wal_dir: None, ..self.config.clone() };
@@ -120,7 +129,18 @@ impl Session<'_> {
         } else {
             drop(view);
         }
+        if plan.gap_mut().is_none() {
+            let own = Arc::clone(&snapshot);
+            let compacted = host.spawn_blocking(move || BackupHistory::compacted(&|offset, len| own.read(offset, len)));
+            let compacted = compacted.await.map_err(CatchUpError::from)?;
+            let own = *self.applied.borrow();
+            self.compact(compacted.min(own)).await?;
+        }
         loop {
+            // The source has had to fit only what its compaction has left into the same quota.
+            while standby.calls.view().is_sweeping() {
+                host.sleep(SWEEP_INTERVAL).await;
+            }
             let own = Arc::clone(&snapshot);
             let next =
                 move || plan.next_changes(&|offset, len| own.read(offset, len), BATCH_BYTES).map(|it| (it, plan));

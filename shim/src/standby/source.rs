@@ -22,6 +22,8 @@ use crate::os::urls::Url;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a follower once a less suitable member has answered.
 const FOLLOWER_GRACE: Duration = Duration::from_millis(250);
+/// The same for a follower at an advertised URL, which may be out of reach.
+const ADVERTISED_GRACE: Duration = Duration::from_secs(1);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 const METRICS_BYTES_MAX: usize = 16 << 20;
 
@@ -53,17 +55,28 @@ pub(crate) fn other_endpoints<'a>(named: &Endpoints, advertised: impl IntoIterat
     Endpoints { urls, ..named.clone() }
 }
 
-/// Like [`connect`], and tries the `advertised` URLs if no member serves at the `named` ones.
+/// Like [`connect`], and tries the `advertised` URLs if no suitable follower serves at the `named` ones.
 pub(crate) async fn connect_anywhere(
     named: &Endpoints,
     advertised: &[String],
     cluster: ClusterId,
     spared: Option<&Url>,
 ) -> Result<(Client, pb::StatusResponse), String> {
+    let others = other_endpoints(named, advertised);
+    let other = connect_sparing(&others, Some(cluster), spared);
+    let is_suitable = |(client, status): &(Client, pb::StatusResponse)| !leads(status) && Some(&client.url) != spared;
     match connect_sparing(named, Some(cluster), spared).await {
-        Err(why) => connect_sparing(&other_endpoints(named, advertised), Some(cluster), spared).await.map_err(|_| why),
-        found => found,
+        Ok(found) if is_suitable(&found) => Ok(found),
+        Ok(found) => {
+            let other = named.host.within(ADVERTISED_GRACE, other).await.and_then(Result::ok);
+            Ok(other.filter(is_suitable).unwrap_or(found))
+        }
+        Err(why) => other.await.map_err(|_| why),
     }
+}
+
+fn leads(status: &pb::StatusResponse) -> bool {
+    status.leader == status.header.unwrap_or_default().member_id
 }
 
 /// Returns the quota of the member at `url` that has this status, if it can be found. etcd 3.5 has it in its metrics.
@@ -104,7 +117,7 @@ async fn connect_sparing(
     loop {
         let timeout = if fallback.is_some() { FOLLOWER_GRACE } else { CONNECT_TIMEOUT * 2 };
         match endpoints.host.within(timeout, attempts.next()).await.flatten() {
-            Some(Ok((client, status))) if status.leader == status.header.unwrap_or_default().member_id => {
+            Some(Ok((client, status))) if leads(&status) => {
                 fallback.get_or_insert((client, status));
             }
             Some(Ok(found)) if Some(&found.0.url) == spared => fallback = Some(found),

@@ -29,7 +29,8 @@ pub(super) struct Checked {
 impl Run<'_> {
     /// Checks the conditions. The hashes, which stall the source, come after all that can fail without them.
     pub(super) async fn check(&self, first: &Client, fence: Fence) -> Result<Checked, String> {
-        let (voters, unreached) = connect_voters(&self.source.named, first).await.map_err(of_source)?;
+        let successor = self.standby.leader().status().await?.header.map(|header| header.cluster_id);
+        let (voters, unreached) = connect_voters(&self.source.named, first, successor).await.map_err(of_source)?;
         if unreached.len() >= voters.len() {
             return Err(format!("{} of the source did not answer; list them in --source-endpoints", names(&unreached)));
         } else if !unreached.is_empty() {

@@ -7,6 +7,7 @@ use detcd_wire::grpc::Code;
 
 use super::standby::Standby;
 use crate::client::{CallError, Client};
+use crate::os::terminal::say;
 use crate::standby::preflight::{Difference, Preflight};
 
 /// A `RangeRequest` with a field that servers skip.
@@ -41,6 +42,9 @@ pub(super) async fn find(standby: &Standby, source: Voters<'_>) -> Result<Vec<Di
         own.extend(other_tokens(standby, member, &source.clients[0]).await?);
         differences.extend(own.into_iter().map(|it| Difference { what: format!("{}: {}", member.url, it.what), ..it }));
         preflights.push(preflight);
+    }
+    if source.clients[0].token().is_none() && source.clients[0].auth_status().await?.enabled {
+        say("warning: the source's tokens were not tried on the standby; give --user if its clients have JWTs");
     }
     if !standby.takeover_urls.is_empty() {
         differences.extend(lost_addresses(source.listed, &preflights).map(|why| Difference::new("addresses", why)));
@@ -80,7 +84,8 @@ async fn other_tokens(standby: &Standby, member: &Client, voter: &Client) -> Res
     let Some(token) = voter.token().filter(|token| token.split('.').count() == 3) else { return Ok(None) };
     let client = standby.endpoints.anonymous().connect(&member.url).await?;
     client.set_token(Some(token));
-    match client.auth_status().await {
+    let get = pb::RangeRequest { key: "\0".into(), serializable: true, count_only: true, ..Default::default() };
+    match client.call::<pb::RangeResponse>("KV/Range", &get).await {
         Err(error) if error.is(Status::InvalidAuthToken) => {
             Ok(Some(Difference::new("authentication", "it rejects the source's JWTs; copy --auth-token".into())))
         }

@@ -45,7 +45,7 @@ async fn call(client: &Client, step: Step, point: Option<TakeoverPoint>) -> Resu
 
 impl Standby {
     pub async fn connect(endpoints: &Endpoints) -> Result<Standby, String> {
-        let (voters, unreached) = connect_voters(endpoints, &endpoints.connect_any().await?).await?;
+        let (voters, unreached) = connect_voters(endpoints, &endpoints.connect_any().await?, None).await?;
         let mut reports = Vec::new();
         for voter in &voters {
             reports.push(call(voter, Step::Report, None).await?);

@@ -15,8 +15,8 @@ use crate::os::terminal::say;
 /// How long the source may take to go away after a stop command that has failed.
 const FAILED_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
-const REMOTE_STEPS: &str = "its processes here are ended, but what it has started on other machines may still kill the \
-    source, also after --undo";
+const REMOTE_STEPS: &str = "its own processes are ended, but steps on other machines, or under sudo or systemd, may \
+    still kill the source, also after --undo";
 
 impl Run<'_> {
     /// Stops the source, and promotes a drained standby. The promotion need not wait for the end of the stop command.

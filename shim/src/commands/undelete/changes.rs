@@ -36,6 +36,8 @@ pub(super) struct Changes {
     by_key: BTreeMap<Bytes, BTreeMap<Revision, bool>>,
     /// All changes from this revision on are known. It is 0 before any source has been read.
     pub since: Revision,
+    /// Whether the archive's standby has missed the revisions before that.
+    pub follows_gap: bool,
 }
 
 impl Changes {
@@ -139,6 +141,7 @@ impl Changes {
         check_problems(archive, &known)?;
         self.since = since;
         if since > base.revision {
+            self.follows_gap = true;
             self.all = self.all.split_off(&since);
             self.by_key.values_mut().for_each(|changes| *changes = changes.split_off(&since));
             self.by_key.retain(|_, changes| !changes.is_empty());

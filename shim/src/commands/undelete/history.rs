@@ -19,8 +19,10 @@ use crate::standby::{Scratch, Snapshot};
 
 /// A watcher that has not caught up gets no response to a progress request, so it is repeated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// The size of the history is not known. It is at most that of the database, and taken to be this for each revision.
-const REVISION_BYTES: u64 = 16 << 10;
+/// The size of the history is not known, only that of the database. These are the most that a revision has by default,
+/// and the most that it usually has.
+const REVISION_BYTES_MAX: u64 = 3 << 19;
+const USUAL_REVISION_BYTES: u64 = 16 << 10;
 const PIECE_BYTES: usize = 16 << 20;
 
 impl Sources<'_> {
@@ -28,8 +30,13 @@ impl Sources<'_> {
     pub(super) async fn read_history(&self) -> Result<Changes, String> {
         let mut compacted = self.client.compacted_after(self.keys.first(), 1).await?.unwrap_or(1);
         loop {
-            if self.stalls_etcd(self.revision - compacted).await {
-                return self.read_snapshot().await;
+            let revisions = self.revision - compacted;
+            if self.stalls_etcd(revisions, REVISION_BYTES_MAX).await {
+                match self.read_snapshot().await {
+                    // Only root gets a snapshot.
+                    Err(_) if !self.stalls_etcd(revisions, USUAL_REVISION_BYTES).await => {}
+                    changes => return changes,
+                }
             }
             match self.watch_since(compacted).await? {
                 Ok(changes) => return Ok(changes),
@@ -38,11 +45,11 @@ impl Sources<'_> {
         }
     }
 
-    async fn stalls_etcd(&self, revisions: Revision) -> bool {
+    async fn stalls_etcd(&self, revisions: Revision, revision_bytes: u64) -> bool {
         // Without the status, the revisions alone decide.
         let status = self.client.status().await.unwrap_or_default();
         let bytes = status.db_size_in_use.unsigned_abs();
-        let versions = revisions.unsigned_abs().max(bytes / REVISION_BYTES);
+        let versions = revisions.unsigned_abs().max(bytes / revision_bytes);
         scan_bytes(revisions, bytes, versions) > SCAN_BYTES_MAX && self.client.history().await.is_none()
     }
 

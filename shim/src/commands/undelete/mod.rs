@@ -172,6 +172,7 @@ impl Sources<'_> {
         if changes.last_deletion().is_none() {
             let more = if changes.since > 1 && self.archive.is_none() { "--archive-url, or " } else { "" };
             let since = changes.since;
+            let hint = hint.or(changes.follows_gap.then(|| "the standby has missed the revisions before".into()));
             let hint = hint.map_or(String::new(), |hint| format!("; {hint}"));
             return Err(format!(
                 "none of the keys was deleted since revision {since}; give {more}--revision or --time{hint}"

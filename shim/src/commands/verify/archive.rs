@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use detcd_core::archive::{Archive, Break, History, Point, Problem, Span};
+use detcd_core::archive::{Archive, Break, History, Point, Problem, Span, Target};
 use detcd_core::backup::restore_view;
 use detcd_core::encryption::Keyring;
+use detcd_core::proto::etcdserverpb::SourceGap;
 use serde_json::{Value, json};
 
 use super::Verified;
@@ -30,13 +31,14 @@ pub(super) fn verify(args: &Verify, location: &Location, keyring: &Keyring) -> R
     }
     let (mut reports, mut is_undamaged) = (Vec::new(), true);
     for history in &reader.histories {
-        let archive = check(&reader, *history, keyring, args.lists_only)?;
-        is_undamaged &= is_whole(&archive);
+        let mut archive = check(&reader, *history, keyring, args.lists_only)?;
+        let missed = if args.lists_only { Vec::new() } else { missed_by_standby(&mut archive) };
+        is_undamaged &= is_whole(&archive) && missed.is_empty();
         let url = format!("{}/{history}", reader.root);
         reports.push(if args.as_json {
-            format!("{}\n", json(&url, *history, &archive))
+            format!("{}\n", json(&url, *history, &archive, &missed))
         } else {
-            lines(args, &url, &archive)
+            lines(args, &url, &archive, &missed)
         });
     }
     Ok(Verified { text: reports.join(if args.as_json { "" } else { "\n" }), is_undamaged })
@@ -45,6 +47,23 @@ pub(super) fn verify(args: &Verify, location: &Location, keyring: &Keyring) -> R
 /// Returns whether no object is missing or unusable, and the oldest base leads to the newest object without a gap.
 fn is_whole(archive: &Archive<'_>) -> bool {
     archive.problems().is_empty() && archive.spans().first().is_some_and(|span| span.then.is_none())
+}
+
+/// Returns the gaps of a standby that the archive spans, newest first. A state has only the last gap before it.
+fn missed_by_standby(archive: &mut Archive<'_>) -> Vec<SourceGap> {
+    let mut missed = Vec::new();
+    let spans = archive.spans();
+    let is_standbys = archive.standby_source().is_ok_and(|source| source.is_some());
+    let Some((first, last)) = spans.first().zip(spans.last()).filter(|_| is_standbys) else { return missed };
+    let mut revision = last.last.revision;
+    while let Ok(view) = archive.restore(Target::Revision(revision))
+        && let Some(gap) = view.standby().and_then(|state| state.gap.clone())
+        && gap.until > first.bases[0].revision
+    {
+        revision = gap.after;
+        missed.push(gap);
+    }
+    missed
 }
 
 /// Reads or lists all objects. If retention deletes some meanwhile, it begins again, a few times.
@@ -110,7 +129,7 @@ fn first_unread(archive: &Archive<'_>) -> Option<Point> {
     archive.first_without_base().filter(|first| first.revision < oldest.revision)
 }
 
-fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
+fn lines(args: &Verify, url: &str, archive: &Archive<'_>, missed: &[SourceGap]) -> String {
     let at = |point: Point| format!("{} ({})", point.revision, format_time(point.unix_ms));
     let mut text = line("history", url);
     let spans = archive.spans();
@@ -128,13 +147,16 @@ fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
             (_, None) => line("gap", format!("nothing later can be restored until a base follows{why}")),
         };
     }
+    for SourceGap { after, until, .. } in missed.iter().rev() {
+        text += &line("gap", format!("the standby has missed the revisions between {after} and {until}"));
+    }
     text.extend(archive.caveat().map(|caveat| line("warning", caveat)));
     for problem in archive.problems() {
         text += &line(if archive.is_locked(&problem) { "locked" } else { "damaged" }, problem);
     }
     text + &match spans.last() {
         None => line("intact", "nothing; there is no usable base"),
-        Some(span) if !is_whole(archive) => {
+        Some(span) if !is_whole(archive) || !missed.is_empty() => {
             line("intact", format!("the last revision that can be restored is {}", span.last.revision))
         }
         Some(_) if args.lists_only => line("ok", "no segment is missing; the objects were not read"),
@@ -149,7 +171,7 @@ fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
     }
 }
 
-fn json(url: &str, history: History, archive: &Archive<'_>) -> Value {
+fn json(url: &str, history: History, archive: &Archive<'_>, missed: &[SourceGap]) -> Value {
     let at = |at: &Point| json!({ "revision": at.revision, "index": at.index.0, "time": format_time(at.unix_ms) });
     let span = |span: &Span| {
         let bases: Vec<Value> = span.bases.iter().map(at).collect();
@@ -159,7 +181,8 @@ fn json(url: &str, history: History, archive: &Archive<'_>) -> Value {
     let spans = archive.spans();
     json!({
         "history": url, "cluster": format!("{:x}", history.cluster_id.0),
-        "whole": is_whole(archive), "spans": spans.iter().map(span).collect::<Vec<_>>(),
+        "whole": is_whole(archive) && missed.is_empty(), "spans": spans.iter().map(span).collect::<Vec<_>>(),
+        "missed": missed.iter().rev().map(|gap| json!({ "after": gap.after, "until": gap.until })).collect::<Vec<_>>(),
         "firstUnread": first_unread(archive).as_ref().map(at), "expired": archive.has_expired(),
         "damage": archive.problems().iter().map(damage).collect::<Vec<_>>(),
     })

@@ -228,6 +228,9 @@ impl Environment for Process {
         if address == kubernetes::API_ADDRESS {
             return Box::pin(sleep(5 * MS).map(move |()| Ok(world.lock().api.connect())));
         }
+        if address.ip().is_loopback() && world.scratch.is_some() {
+            return Box::pin(std::future::ready(Err(io::ErrorKind::ConnectionRefused.into())));
+        }
         world.scratch.iter().for_each(|scratch| scratch.lock().dials += 1);
         Box::pin(async move {
             Ok(Box::new(socket::connect(world, Some(owner), address, nanos(user_timeout)).await?) as Box<dyn Socket>)

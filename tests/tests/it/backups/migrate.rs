@@ -34,6 +34,9 @@ fn a_migration_stops_the_writes_and_can_be_undone_until_the_new_cluster_writes()
     three.start_all().expect("it opens");
     let (is_done, said) = detcd(&["migrate", "--undo", "--endpoints", &three.endpoints()[0]]);
     assert!(!is_done && said.contains("is detcd"), "{said}");
+    let both = format!("{endpoint},{}", three.endpoints()[0]);
+    let (is_done, said) = detcd(&["migrate", "--undo", "--endpoints", &both]);
+    assert!(!is_done && said.contains("belongs to the new cluster") && !deletes(&old), "{said}");
     three.kill(2);
     let (is_done, said) = migrate(&["--undo", text(&three.members()[2].data_dir())]);
     assert!(!is_done && said.contains("(m1, m2) may have acknowledged newer writes") && !deletes(&old), "{said}");

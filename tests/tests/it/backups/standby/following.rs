@@ -76,6 +76,8 @@ fn an_archive_refuses_the_revisions_and_times_that_its_standby_has_missed() {
     let time = listed["spans"][0]["last"]["time"].as_str().expect("a time");
     miss_a_compaction(&source, &mut standby);
     assert!(archive_now(&standby) && errors(&standby).contains("former data is in the archive"));
+    let (is_whole, said) = detcd(&["verify", text(&archive)]);
+    assert!(!is_whole && said.contains(&format!("has missed the revisions between {before} and")), "{said}");
     let undelete = |more: &[&str]| {
         let arguments = ["undelete", "gone", "--endpoints", &source.endpoints()[0], "--archive-url", text(&archive)];
         detcd(&[&arguments, more].concat())
@@ -91,6 +93,23 @@ fn an_archive_refuses_the_revisions_and_times_that_its_standby_has_missed() {
     }
     assert!(undelete(&["--revision", &before.to_string()]).0);
     assert_eq!(value(&source, "gone").as_deref(), Some("the former value"));
+}
+
+#[test]
+fn a_standby_compacts_before_it_replays_what_would_exceed_its_quota() {
+    let quota = "--quota-backend-bytes=50000000";
+    let source = Cluster::start(&ClusterOptions { flags: vec![quota.into()], ..sole(&launch::detcd()) });
+    let source = source.expect("it comes up");
+    let large = "v".repeat(1 << 20);
+    let fill = || (0..30).map(|_| put(&source, "large", &large)).last().expect("a put");
+    let compacted = fill();
+    let mut standby = standby_of(&source, 1, &[quota]);
+    standby.kill(0);
+    let physical = Some(etcd_client::CompactionOptions::new().with_physical());
+    with_client(&source, async |client| client.compact(compacted, physical).await).expect("it compacts");
+    let revision = fill();
+    standby.restart(0).expect("it restarts");
+    wait_for_revision(&standby, revision);
 }
 
 #[test]

@@ -12,7 +12,9 @@ fn a_takeover_finds_that_the_standby_has_copied_a_diverged_member() {
     // A linearizable read, so that the member has applied the put.
     keys(&source);
     alter_original_value(&mut source, 0);
-    let standby = standby_of_first(&source);
+    let flags = vec![format!("--standby-of={}", source.endpoints()[0])];
+    let standby = Cluster::start(&ClusterOptions { flags, ..sole(&launch::detcd()) }).expect("the standby comes up");
+    wait_for("a comparison", || errors(&standby).contains("at revision 2"));
     let (is_done, said) = takeover(&standby, &["--stop-command", "false"]);
     assert!(!is_done && said.contains("another hash at revision 2"), "{said}");
     with_client(&source, async |client| client.compact(2, None).await).expect("it compacts");
@@ -64,10 +66,10 @@ fn a_source_is_not_taken_for_lost_if_only_the_listed_member_is_down() {
     let options = ClusterOptions { program: launch::detcd(), members: 3, flags: Vec::new() };
     let mut source = Cluster::start(&options).expect("it comes up");
     let standby = standby_of_first(&source);
+    wait_for("the members", || takeover(&standby, &["--dry-run"]).0);
     source.kill(0);
     let put = async || Client::connect(&source.endpoints()[1..], None).await?.put("k", "", None).await;
     wait_for("a leader", || block_on(put()).is_ok());
-    wait_for("the broken session", || errors(&standby).contains(&source.endpoints()[0]));
     let (is_done, said) = takeover(&standby, &["--force"]);
     assert!(!is_done && said.contains("the source still serves") && !writes(&standby), "{said}");
 }
@@ -144,8 +146,9 @@ fn lower_limits_and_a_mistyped_port_are_refused_unless_they_are_accepted() {
 fn a_stop_command_that_times_out_ends_with_its_children() {
     let source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
     let standby = standby_of_first(&source);
-    // The child shares the command's output, which is read to its end.
-    let command = format!("(sleep 600; kill -9 {}) & wait", source.pids()[0]);
+    // The children share the command's output, which is read to its end. `timeout` leaves the process group.
+    let wrapper = if cfg!(target_os = "linux") { "timeout 600" } else { "" };
+    let command = format!("(sleep 600; kill -9 {}) & {wrapper} sleep 600", source.pids()[0]);
     let (is_done, said) = takeover(&standby, &["--stop-command", &command, "--timeout", "200ms"]);
     assert!(!is_done && said.contains("timed out") && said.contains("other machines"), "{said}");
     assert!(takeover(&standby, &["--undo"]).0 && writes(&source));
@@ -182,4 +185,32 @@ fn the_standby_lifts_a_fence_that_arrives_after_its_takeover_was_called_off() {
         async |client: &mut Client| client.alarm(AlarmAction::Activate, AlarmType::Corrupt, Some(options)).await;
     assert_eq!(with_client(&source, raise).expect("it is raised").alarms().len(), 1);
     wait_for("a write", || writes(&source));
+}
+
+#[test]
+fn takeover_urls_that_cannot_be_bound_together_are_refused() {
+    let source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
+    let url = source.endpoints().remove(0);
+    let both = format!("--takeover-listen-urls={url},{}", url.replace("127.0.0.1", "localhost"));
+    let standby = standby_of(&source, 1, &[&both]);
+    wait_for("the refusal", || takeover(&standby, &["--dry-run"]).1.contains("cannot be bound beside"));
+}
+
+#[test]
+fn a_standby_that_rejects_its_sources_jwts_does_not_take_over() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let key = folder.path().join("key");
+    std::fs::write(&key, "a secret of the source").expect("it is written");
+    let jwt = format!("--auth-token=jwt,priv-key={},sign-method=HS256", text(&key));
+    let flags = vec![jwt.clone(), "--bcrypt-cost=4".into()];
+    let source = Cluster::start(&ClusterOptions { flags, ..sole(&launch::detcd()) }).expect("it comes up");
+    with_client(&source, async |client| {
+        client.user_add("root", "word", None).await.expect("it adds");
+        client.user_grant_role("root", "root").await.expect("it grants");
+        client.auth_enable().await.expect("it enables");
+    });
+    for (flag, expected) in [("--auth-token=simple", "rejects the source's JWTs"), (&jwt, "the takeover can begin")] {
+        let standby = standby_of(&source, 1, &["--standby-user=root:word", flag]);
+        wait_for(expected, || takeover(&standby, &["--dry-run", "--user=root:word"]).1.contains(expected));
+    }
 }
