@@ -38,8 +38,8 @@ use crate::os::urls::Url;
 /// How long a connection, and each piece of a response, may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// During a call whose duration grows with the store, the member is asked this often whether it still runs, and may take
-/// this long to say so.
+/// During a call whose duration grows with the store, the member is asked this often whether it still runs, and may
+/// take this long to say so.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_mins(2);
 const NO_TIMEOUT: Duration = Duration::from_hours(24);
@@ -216,7 +216,8 @@ impl Client {
         self.call_within(path, request, self.timeout).await
     }
 
-    /// Like [`Client::call_at`], for a call whose duration grows with the store. It waits for as long as the member runs.
+    /// Like [`Client::call_at`], for a call whose duration grows with the store. It waits for as long as the member
+    /// runs.
     pub async fn call_long<R: Message + Default>(&self, path: &str, request: &impl Message) -> Result<R, CallError> {
         let mut call = pin!(self.call_within(path, request, NO_TIMEOUT));
         loop {
@@ -285,8 +286,8 @@ impl Client {
         self.stream("Watch/Watch", stream::iter([request.encode_to_vec()]).chain(stream::pending()).boxed()).await
     }
 
-    /// Returns the compacted revision if it is after `revision`. The user must be allowed to read `key`. No response has
-    /// that revision but the one for a watcher which starts before it, and which costs etcd no scan.
+    /// Returns the compacted revision if it is after `revision`. The user must be allowed to read `key`. No response
+    /// has that revision but the one for a watcher which starts before it, and which costs etcd no scan.
     pub async fn compacted_after(&self, key: Bytes, revision: Revision) -> Result<Option<Revision>, CallError> {
         let read = pb::RangeRequest { key: key.clone(), revision, serializable: true, ..Default::default() };
         match self.call::<pb::RangeResponse>("KV/Range", &pb::RangeRequest { count_only: true, ..read }).await {

@@ -236,7 +236,8 @@ def main(setup, megabytes):
             print(f"the seed of {megabytes} MB and its comparison took {time.monotonic() - begin:.0f} s", flush=True)
             takeover = [setup.detcd, "takeover", *setup.client_flags(standby), "--user=root:r"]
             wait_for("the conditions", lambda: subprocess.run([*takeover, "--dry-run"], check=False).returncode == 0)
-            stop = "kill -9 " + " ".join(str(member.process.pid) for member in source.members + learner.members)
+            pids = " ".join(str(member.process.pid) for member in source.members + learner.members)
+            stop = f"kill {pids}; sleep 0.1; kill -9 {pids} || true"
             pause = workload.across("takeover", lambda: take_over([*takeover, "--stop-command", stop]))
             workload.across("going back", lambda: go_back(setup, source, standby))
             assert pause < PAUSE_MAX_S

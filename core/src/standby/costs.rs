@@ -40,10 +40,8 @@ pub fn scan_bytes_from(view: &StoreView, source: &pb::StatusResponse) -> u64 {
 
 /// Estimates the next scan for a watcher that has got `response`. It is 0 once etcd sends events as they happen.
 pub fn scan_bytes_after(response: &pb::WatchResponse) -> u64 {
-    let revision_of = |event: Option<&crate::proto::mvccpb::Event>| Some(event?.kv.as_ref()?.mod_revision);
-    let (Some(first), Some(last)) = (revision_of(response.events.first()), revision_of(response.events.last())) else {
-        return 0;
-    };
+    let revisions = || response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision);
+    let Some((first, last)) = revisions().next().zip(revisions().next_back()) else { return 0 };
     let backlog = response.header.unwrap_or_default().revision - last;
     scan_bytes(backlog, prost::Message::encoded_len(response) as u64, first.abs_diff(last) + 1)
 }

@@ -100,7 +100,7 @@ fn a_source_whose_users_go_back_cannot_be_followed() {
 }
 
 #[test]
-fn a_ttl_is_fetched_for_a_new_lease_and_again_once_its_id_may_have_been_granted_anew() {
+fn a_ttl_is_fetched_for_a_new_lease_and_again_once_its_id_may_have_been_granted_again() {
     let mut known = KnownLeases::default();
     let mut unknown = |key: &'static str, lease| {
         let events =

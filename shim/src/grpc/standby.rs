@@ -37,8 +37,8 @@ pub(crate) enum Step {
 pub(crate) struct TakeoverRequest {
     #[prost(enumeration = "Step", tag = "1")]
     pub step: i32,
-    /// For `Drain` and `Promote`. `Next` and `Force` have the number that the command has last seen, so that they have no
-    /// effect if they arrive after a later step.
+    /// For `Drain` and `Promote`. `Next` and `Force` have the number that the command has last seen, so that they have
+    /// no effect if they arrive after a later step.
     #[prost(message, optional, tag = "2")]
     pub point: Option<pb::TakeoverPoint>,
     /// For `Compare`.

@@ -44,8 +44,9 @@ use crate::os::environment::Limit;
 use crate::os::urls::Url;
 
 /// Why a member with [`Config::may_expose_source`] serves nobody.
-pub(crate) const EXPOSES_SOURCE: &str = "the source has no authentication, and is reached with --standby-cert, but this \
-    member would serve its keys without a certificate; give it --trusted-ca-file, and only https client and takeover URLs";
+pub(crate) const EXPOSES_SOURCE: &str = "the source has no authentication, and is reached with --standby-cert, but \
+    this member would serve its keys without a certificate; give it --trusted-ca-file, and only https client and \
+    takeover URLs";
 
 /// The pause after a session doubles between these, until one has caught up.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -343,8 +344,8 @@ impl Standby {
         }
     }
 
-    /// Begins with a snapshot if it `needs_snapshot`, or if a watch would cost the source too much. The watch then starts
-    /// at the source's current revision, and its revisions wait in the queue.
+    /// Begins with a snapshot if it `needs_snapshot`, or if a watch would cost the source too much. The watch then
+    /// starts at the source's current revision, and its revisions wait in the queue.
     async fn run_session(
         &self,
         revision_timeout: Duration,

@@ -1,4 +1,5 @@
-//! Catches up from a snapshot of the source, where a watch would stall it, or where it has compacted the next revisions.
+//! Catches up from a snapshot of the source, where a watch would stall it, or where it has compacted the next
+//! revisions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

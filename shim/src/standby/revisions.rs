@@ -24,7 +24,8 @@ pub(super) const BATCH_BYTES: usize = 2 << 20;
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// An idle source sends nothing, and the probes notice a dead one.
 const WATCH_TIMEOUT: Duration = Duration::from_hours(24);
-/// The shortest time between two rounds of calls for TTLs. A lock makes its lease unknown each time that it is released.
+/// The shortest time between two rounds of calls for TTLs. A lock makes its lease unknown each time that it is
+/// released.
 const TTL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Session<'_> {

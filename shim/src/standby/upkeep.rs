@@ -1,5 +1,5 @@
-//! Follows what a watch does not show: the source's leases, compactions, users and members. Also takes the leader's steps
-//! of a takeover. An error here does not end the session.
+//! Follows what a watch does not show: the source's leases, compactions, users and members. Also takes the leader's
+//! steps of a takeover. An error here does not end the session.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -18,8 +18,8 @@ const CANDIDATES_MAX: usize = 6;
 const WRONG_CLOCK: &str = "timestamps go backwards around that time, so a member's clock was wrong";
 const GAP: &str = "the archive has a gap there, or no base after one";
 const DELAYED: &str = "the next writes were archived by a member that was catching up, so their times are unknown";
-const NOT_FOLLOWED: &str = "the standby does not know when its source made the next revision, as it was behind or down, \
-                            or has no later revision";
+const NOT_FOLLOWED: &str =
+    "the standby does not know when its source made the next revision: it was behind or down, or has no later one";
 
 /// A revision with its times, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,5 @@
-//! Checks that the voters of the source have the same data. The standby copies only one of them, which may be the member
-//! that has diverged.
+//! Checks that the voters of the source have the same data. The standby copies only one of them, which may be the
+//! member that has diverged.
 
 use std::fmt::Display;
 

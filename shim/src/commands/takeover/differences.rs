@@ -55,8 +55,8 @@ pub(super) async fn find(standby: &Standby, source: Voters<'_>) -> Result<Vec<Di
     Ok(differences)
 }
 
-/// Describes the voters' addresses on which no member will listen. If the standby runs on none of the source's machines,
-/// the stop command has to move the clients.
+/// Describes the voters' addresses on which no member will listen. If the standby runs on none of the source's
+/// machines, the stop command has to move the clients.
 fn lost_addresses(voters: &[pb::Member], preflights: &[Preflight]) -> impl Iterator<Item = String> {
     let found = Vec::from_iter(preflights.iter().flat_map(|preflight| &preflight.addresses));
     let mut lost = std::collections::BTreeSet::new();

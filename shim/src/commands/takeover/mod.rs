@@ -183,8 +183,8 @@ impl Run<'_> {
             is_undone || stage != Stage::Draining && self.source.lift_before(self.fence_of(takeover + 1)).await.is_ok();
         match stage {
             Stage::Fencing if is_undone => {
-                "the takeover is called off, but its request for the fence may still arrive; the standby then lifts the \
-                 fence within seconds, and so does --undo"
+                "the takeover is called off, but its request for the fence may still arrive; the standby then lifts \
+                 the fence within seconds, and so does --undo"
             }
             Stage::Fencing => "the source may be fenced, now or later: repeat this command, or run it with --undo",
             _ if is_lifted => "the takeover is called off, and has left no fence",

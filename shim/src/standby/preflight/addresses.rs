@@ -30,8 +30,8 @@ async fn resolved(host: &Host, url: &Url) -> Vec<Url> {
     host.resolve(url).await.unwrap_or_default().iter().map(|address| with_host(url, address.ip())).collect()
 }
 
-/// Returns whether a server listens at a resolved URL, or `None` if the address is not this machine's. It binds no port,
-/// which could keep a restarting etcd from its own.
+/// Returns whether a server listens at a resolved URL, or `None` if the address is not this machine's. It binds no
+/// port, which could keep a restarting etcd from its own.
 pub(super) async fn listens(host: &Host, url: &Url) -> Option<bool> {
     match host.connect_within(url, LOCAL_TIMEOUT, url.host().parse().ok()).await {
         Ok(_) => Some(true),
@@ -82,8 +82,8 @@ impl Standby {
         }
     }
 
-    /// Returns the listeners on 127.0.0.1 and on all addresses that have the port of `url`. A listener comes with the URL
-    /// by which clients can verify it, if any.
+    /// Returns the listeners on 127.0.0.1 and on all addresses that have the port of `url`. A listener comes with the
+    /// URL by which clients can verify it, if any.
     async fn find_unadvertised(&self, endpoints: &Endpoints, url: &Url) -> Vec<(Url, Option<Url>)> {
         let host = &endpoints.host;
         let mut found = Vec::new();

@@ -60,8 +60,8 @@ pub(crate) struct Tcp {
     last_number: u64,
 }
 
-/// Holds back one HTTP/2 request of a machine, and what follows on its connection, as a proxy would. The request arrives
-/// even if its sender has given up.
+/// Holds back one HTTP/2 request of a machine, and what follows on its connection, as a proxy would. The request
+/// arrives even if its sender has given up.
 pub(crate) struct LateRequest {
     pub from: MachineId,
     /// How many of the machine's requests pass before it.

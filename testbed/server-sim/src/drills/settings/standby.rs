@@ -213,7 +213,7 @@ impl Clusters<'_> {
     }
 
     /// Checks that a promoted standby has all puts, and that the source has accepted none since.
-    async fn check_handover(&self) -> DrillResult {
+    async fn check_promoted(&self) -> DrillResult {
         let last_of_source = self.acknowledged[0].borrow().last().map(|(_, revision)| *revision);
         let first_of_standby = self.acknowledged[1].borrow().first().map(|(_, revision)| *revision);
         ensure!(
@@ -273,7 +273,7 @@ pub(super) async fn takeover(drill: &Drill) -> DrillResult {
         Ok(())
     };
     clusters.under_writers(steps).await?;
-    clusters.check_handover().await?;
+    clusters.check_promoted().await?;
     let mut client = members.client(standby[0]).await?;
     check_equal("the lease's TTL", client.lease_time_to_live(LEASE, None).await?.granted_ttl(), LEASE_TTL_S)?;
     check_equal("the roles", client.role_list().await?.roles(), &["late".to_string()])?;
@@ -318,7 +318,7 @@ pub(super) async fn late_request(drill: &Drill) -> DrillResult {
         ensure!(clusters.acknowledged[1].borrow().is_empty(), "a standby takes a write beside its source");
         return Ok(());
     }
-    clusters.check_handover().await
+    clusters.check_promoted().await
 }
 
 /// A standby says so while it does not follow. It catches up from a snapshot, also across a compaction and if it is
@@ -366,7 +366,7 @@ pub(super) async fn healing(drill: &Drill) -> DrillResult {
         clusters.wait_for_standbys_put().await
     };
     clusters.under_writers(steps).await?;
-    clusters.check_handover().await?;
+    clusters.check_promoted().await?;
     check_equal("the keys that were deleted", members.client(standby[0]).await?.get("gone", None).await?.count(), 0)
 }
 
