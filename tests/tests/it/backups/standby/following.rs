@@ -20,7 +20,7 @@ fn value(cluster: &Cluster, key: &str) -> Option<String> {
 fn miss_a_compaction(source: &Cluster, standby: &mut Cluster) -> i64 {
     standby.kill(0);
     with_client(source, async |client| client.delete("gone", None).await).expect("it deletes");
-    let revision = (0..5).map(|number| put(source, "kept", &number.to_string())).last().expect("a put");
+    let revision = (0..5).map(|number| put(source, "kept", &number.to_string())).max().expect("a put");
     with_client(source, async |client| client.compact(revision, None).await).expect("it compacts");
     standby.restart(0).expect("it restarts");
     wait_for_revision(standby, revision);
@@ -101,7 +101,7 @@ fn a_standby_compacts_before_it_replays_what_would_exceed_its_quota() {
     let source = Cluster::start(&ClusterOptions { flags: vec![quota.into()], ..sole(&launch::detcd()) });
     let source = source.expect("it comes up");
     let large = "v".repeat(1 << 20);
-    let fill = || (0..30).map(|_| put(&source, "large", &large)).last().expect("a put");
+    let fill = || (0..30).map(|_| put(&source, "large", &large)).max().expect("a put");
     let compacted = fill();
     let mut standby = standby_of(&source, 1, &[quota]);
     standby.kill(0);
