@@ -180,6 +180,14 @@ def go_back(setup, source, standby):
     source.start()
 
 
+def check_open_standby_refuses(setup, source):
+    """A standby without TLS must not serve the keys of a source that only certificates protect."""
+    flags = ["--standby-of", source.urls[0], *(flag.replace("--", "--standby-") for flag in setup.tls_flags)]
+    with Cluster(setup.detcd, setup.folder / "open", 1, flags) as standby:
+        said = run(*standby.members[0].command, succeeds=False)
+    assert "would serve its keys without a certificate" in said, said
+
+
 def add_learner(setup, source):
     ports = free_ports(2)
     learner = source.enter_context(Cluster(setup.etcd, setup.folder / "learner", 1, QUOTA, setup.tls, ports))
@@ -219,6 +227,7 @@ def main(setup, megabytes):
         source.start()
         if MEASURES_COSTS:
             measure_costs(setup, source)
+        check_open_standby_refuses(setup, source)
         learner = add_learner(setup, source)
         etcdctl = [setup.etcdctl, *setup.client_flags(source), "--command-timeout=60s"]
         for number in range(megabytes):
